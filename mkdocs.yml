@@ -150,3 +150,4 @@ nav:
           - decisions/0030-routes-are-measured-on-demand.md
           - decisions/0031-landlock-without-root.md
           - decisions/0032-untrusted-nodes-only-connect-outwards.md
+          - decisions/0033-certificates-from-the-token.md

@@ -17,6 +17,7 @@ from config.documents import Unreadable
 
 DEFAULT_PORT = 8770
 JOB_TOKEN_PREFIX = "p2pjob_"  # noqa: S105 - begins the credential of a job, which only the job's node accepts
+USER_PREFIX = "p2p_"  # begins a personal token
 WORKER_PREFIX = "p2pworker_"  # begins the credential of an untrusted node
 _HOME = re.compile(r"^\$(HOME\b|\{HOME\})")
 _VARIABLE = re.compile(r"\$(\w+|\{\w+\})")
@@ -32,6 +33,11 @@ class SettingsError(Exception):
 
 class ReadableByOthers(SettingsError):
     """A file with a secret is not private."""
+
+
+def is_cluster_token(token: str) -> bool:
+    """Every other credential has a prefix."""
+    return not token.startswith((USER_PREFIX, JOB_TOKEN_PREFIX, WORKER_PREFIX))
 
 
 def read_token(env: Mapping[str, str], path: Path | str | None) -> str | None:

@@ -23,6 +23,7 @@ from pydantic import (
     ConfigDict,
     Field,
     FiniteFloat,
+    IPvAnyNetwork,
     SecretStr,
     field_validator,
     model_validator,
@@ -492,9 +493,14 @@ class Settings(Section):
     auth_token: SecretStr | None = Field(None, repr=False)
     auth_token_file: OwnPath | None = Field(None, description="file that contains the cluster token, with mode 600")
     local_reads: bool = Field(True, description="whether GETs from loopback may read jobs and logs without a token")
-    tls_cert: OwnPath | None = Field(None, description="this node's certificate, with the chain up to the CA (PEM)")
+    plain_http_networks: tuple[IPvAnyNetwork, ...] = Field(
+        (), description="networks, such as 172.17.0.0/16, whose clients may send a token in plain HTTP; nodes never do"
+    )
+    tls_cert: OwnPath | None = Field(None, description="this node's certificate, with the chain up to `tls_ca` (PEM)")
     tls_key: OwnPath | None = Field(None, description="private key of `tls_cert` (PEM), with mode 600")
-    tls_ca: OwnPath | None = Field(None, description="certificate of a CA that signs only this cluster's nodes (PEM)")
+    tls_ca: OwnPath | None = Field(
+        None, description="a CA that signs only this cluster's nodes (PEM); default: the token's"
+    )
     start_wait_seconds: float = Field(
         30, ge=0, description="how long to wait at start for the previous process to exit"
     )
@@ -574,7 +580,9 @@ class Settings(Section):
         given = {name for name in ("tls_cert", "tls_key", "tls_ca") if getattr(self, name) is not None}
         if given and len(given) < 3 and not self.untrusted:
             missing = " and ".join(sorted({"tls_cert", "tls_key", "tls_ca"} - given))
-            raise ValueError(f"TLS needs tls_cert, tls_key and tls_ca; missing: {missing}")
+            raise ValueError(f"your own CA needs tls_cert, tls_key and tls_ca; missing: {missing}")
+        if self.untrusted and self.tls_ca is None:
+            raise ValueError("tls_ca: an untrusted node needs the cluster's CA; invite the machine again")
         return self
 
     @property
@@ -594,8 +602,13 @@ class Settings(Section):
 
     @property
     def scheme(self) -> str:
-        """The scheme of this node's URL. All nodes have the same, except that an untrusted one never serves TLS."""
+        """The scheme of `url_here`. Every node also accepts plain HTTP from its own machine."""
         return "http" if self.tls_cert is None else "https"
+
+    @property
+    def serves_tls(self) -> bool:
+        """False only for a node that listens on loopback alone: one without a token, or an untrusted one."""
+        return self.tls_cert is not None or (self.auth_token is not None and not self.untrusted)
 
     @model_validator(mode="after")
     def _open_only_with_token(self) -> Settings:
@@ -661,9 +674,9 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument("--config", type=Path, help="settings file (default: config/cluster.yaml, if it exists)")
     flags.add_argument("--jobs-file", type=Path, help="file that defines job kinds (default: config/jobs.yaml)")
     flags.add_argument("--auth-token-file", type=Path, help="file with the cluster token, with mode 600")
-    flags.add_argument("--tls-cert", type=Path, help="this node's certificate, PEM (docs/operating/tls.md)")
+    flags.add_argument("--tls-cert", type=Path, help="this node's certificate from your own CA (docs/operating/tls.md)")
     flags.add_argument("--tls-key", type=Path, help="private key of --tls-cert, PEM, with mode 600")
-    flags.add_argument("--tls-ca", type=Path, help="the cluster's CA certificate, PEM; TLS needs all three files")
+    flags.add_argument("--tls-ca", type=Path, help="certificate of your own CA, PEM (default: the token's CA)")
     flags.add_argument("--resources", type=Path, help="YAML file that overrides the detected resources")
     flags.add_argument(
         "--no-worker", action="store_false", dest="worker", default=None, help="run no jobs on this node"

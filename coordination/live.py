@@ -110,7 +110,7 @@ class HttpBackend:
         policy = ConnectionPolicy(
             read=TIMEOUT_SECONDS, write=TIMEOUT_SECONDS, retry=0.0, resend=resend, keep_alive=False
         )
-        target = url if isinstance(url, Target) else Target((url,), token, tls, warn=None)
+        target = url if isinstance(url, Target) else Target((url,), token, tls)
         self._connection = Connection(target, policy=policy)
 
     def call(self, operation: str, **arguments: Any) -> Answer:

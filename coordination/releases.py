@@ -10,6 +10,11 @@ PREVIOUS_LEVEL = 35
 PREVIOUS_RELEASE = "0.6.0"
 LEVEL_HEADER = "X-P2P-Level"  # our clients send their `LEVEL` with every request
 UPGRADE_STEP = "stop all nodes, upgrade them and their clients, and start them again"
+# About a node that does not use TLS. 0.6.0 could run without it, and such a cluster cannot be upgraded node by node.
+IN_CLEAR = (
+    "it does not use TLS. Give it the cluster token. If it runs 0.6.0, drain the pools, and then restart all nodes "
+    "together on the new release; jobs keep running (docs/operating/upgrade.md)"
+)
 
 
 def too_old(subject: str) -> str:

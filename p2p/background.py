@@ -25,7 +25,7 @@ from coordination.findings import readiness
 from coordination.http.endpoint import Endpoint, tls_context
 from p2p.startup import start_folder
 from p2p.startup.import_path import isolated_command
-from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
+from p2p.startup.start_warnings import founding_note, new_cluster_warning, short_token_warning
 
 START_SECONDS = 60.0
 READY_SECONDS = 5.0  # the longest that a node without peers needs, apart from replaying its journal
@@ -60,7 +60,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     founding = founding_note(settings)
     log = log_file(settings, flags)
     for warning in filter(
-        None, (new_cluster_warning(settings.data_dir, settings.peers), unencrypted_warning(settings))
+        None, (new_cluster_warning(settings.data_dir, settings.peers), short_token_warning(settings))
     ):
         print(f"{warning}.", file=sys.stderr)  # noqa: T201
     try:

@@ -22,7 +22,7 @@ from p2p.node.output import NodeLog
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
 from p2p.startup import allocator, start_folder, stored_node
-from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
+from p2p.startup.start_warnings import founding_note, new_cluster_warning, short_token_warning
 from p2p.system import temporary
 from p2p.system.patient_loop import PatientLoop
 from p2p.system.tasks import cancel_all, run_periodically
@@ -100,7 +100,7 @@ async def _run(settings: Settings, flags: Sequence[str] = (), founding_objection
             node.url,
         )
 
-    if warning := unencrypted_warning(settings):
+    if warning := short_token_warning(settings):
         log.warning("%s", warning)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):
         log.warning("%s", warning)

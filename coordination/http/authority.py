@@ -5,13 +5,14 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
+import http.client
 import re
 import ssl
 from contextlib import closing, suppress
 from dataclasses import replace
 
 from coordination.errors import InvalidInput, Refused
-from coordination.http.endpoint import NETWORK_ERRORS, OWN_LEVEL, Endpoint, json_body, time_limit, unreachable
+from coordination.http.endpoint import NETWORK_ERRORS, OWN_LEVEL, TOKEN_CA, Endpoint, json_body, time_limit, unreachable
 
 PATH = "/ca.pem"
 MAX_BYTES = 1 << 20
@@ -41,14 +42,15 @@ def parse_fingerprint(text: str) -> str:
     return f"sha256:{digits}"
 
 
-def download(node: Endpoint, seconds: float) -> dict[str, str]:
+def download(node: Endpoint, seconds: float, *, former: bool = False) -> dict[str, str]:
     """The `certificates` that a server presents as its CA. The server is not verified and is sent no token, so trust
-    only a certificate whose fingerprint is known. Raises NodeUnreachable or Refused."""
+    only a certificate whose fingerprint is known. `former` adds the CAs of rotated tokens. Raises NodeUnreachable or
+    Refused."""
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     try:
         with closing(replace(node, tls=unverified).connect(seconds)) as link, time_limit(link.sock, seconds):
-            link.request("GET", PATH, headers=OWN_LEVEL)
+            link.request("GET", PATH + "?former=1" * former, headers=OWN_LEVEL)
             with link.getresponse() as response:
                 if response.status == 200:
                     return certificates(response.read(MAX_BYTES))
@@ -56,3 +58,17 @@ def download(node: Endpoint, seconds: float) -> dict[str, str]:
     except NETWORK_ERRORS as error:
         raise unreachable(f"no node responds at {node.url}", error) from None
     raise Refused(response.status, f"the server at {node.url} does not provide its CA: {detail}")
+
+
+def successor(connection: http.client.HTTPConnection) -> str | None:
+    """The CA of the server's token, if the client has verified the server through the CA of an earlier token, which
+    has endorsed it. Raises NETWORK_ERRORS."""
+    sock = connection.sock
+    if not isinstance(sock, ssl.SSLSocket):
+        return None
+    issuer = (sock.getpeercert() or {}).get("issuer")
+    if TOKEN_CA not in str(issuer) or any(ca["subject"] == issuer for ca in sock.context.get_ca_certs()):
+        return None
+    connection.request("GET", PATH, headers=OWN_LEVEL)
+    with connection.getresponse() as response:
+        return "".join(certificates(response.read(MAX_BYTES)).values()) or None

@@ -22,6 +22,7 @@ from coordination.releases import LEVEL, LEVEL_HEADER
 OWN_LEVEL = {LEVEL_HEADER: str(LEVEL)}  # among the headers of every request
 MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
+TOKEN_CA = "p2p token CA "  # noqa: S105 - begins the name of the CA of a cluster token
 # The codes in `NodeUnreachable.tls_faults`.
 UNTRUSTED = "untrusted"
 NOT_TLS = "not_tls"

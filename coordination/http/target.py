@@ -13,19 +13,18 @@ import os
 import re
 import socket
 import ssl
-import threading
-import warnings
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
 from config import contexts, fleet_host, own_token
-from config.access import DEFAULT_PORT, SettingsError, read_token
+from config.access import DEFAULT_PORT, SettingsError, is_cluster_token, read_token
 from config.contexts import ClusterContext
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
-from coordination.http.endpoint import Endpoint, exchange, time_limit, tls_context, trusting
+from coordination.http import authority
+from coordination.http.endpoint import TOKEN_CA, Endpoint, tls_context, trusting
 
 LOCAL_URL = f"http://127.0.0.1:{DEFAULT_PORT}"
 Urls = str | Sequence[str] | None
@@ -33,43 +32,29 @@ Urls = str | Sequence[str] | None
 _USER = re.compile(r"(^|//|,)[^/,:@\[]*(:(?!\d+,)[^/@]*)?(@[^/@,]*)*@")
 _QUERY = re.compile(r"\?[^@]*$")
 
-_warned = threading.Lock()  # the first warning of this process acquires it, and keeps it
-
-
-class UnencryptedTokenWarning(UserWarning):
-    """A token is sent to another machine without TLS."""
-
 
 class NeedsTls(Refused):
-    """The node uses TLS, but the client has no CA to verify it with. The token was not sent."""
+    """The node is on another machine, and the client has no CA to verify it with. The token was not sent."""
 
 
 class ContextUnreachable(NodeUnreachable):
     """No node of a context responded."""
 
 
-def _python_warning(message: str) -> None:
-    warnings.warn(message, UnencryptedTokenWarning, stacklevel=2)
-
-
 @dataclass(frozen=True)
 class Target:
     """The nodes of one cluster, with the token and the CA to use there.
 
-    `ca` is PEM text, a file or a node's own SSL context. `context` names the context that the URLs belong to, and
-    `stored_token` is whether the token came from it. `guessed` is whether the scheme of the URLs is only a guess.
-    `warn` reports an unencrypted token. It is None for a node, which knows the scheme of its peers and warns at its
-    start. `any_order` is whether the URLs are those of a login, among which the client chooses."""
+    `ca` is PEM text, a file or a node's own SSL context. Without one, a cluster token implies its own
+    (`token_authority`). `context` names the context that the URLs belong to, and `stored_token` is whether the token
+    came from it. `any_order` is whether the URLs are those of a login, among which the client chooses."""
 
     urls: tuple[str, ...]
     token: str | None = field(default=None, repr=False)
     ca: str | Path | ssl.SSLContext | None = field(default=None, repr=False)
     context: str | None = None
     stored_token: bool = False
-    guessed: bool = False
-    warn: Callable[[str], None] | None = _python_warning
     any_order: bool = field(default=False, compare=False)
-    _plain: set[Endpoint] = field(default_factory=set, compare=False, repr=False)  # nodes known not to use TLS
 
     @classmethod
     def of(cls, urls: Urls | Target, token: str | None = None, env: Mapping[str, str] = os.environ) -> Target:
@@ -80,76 +65,79 @@ class Target:
 
     @cached_property
     def nodes(self) -> tuple[Endpoint, ...]:
-        """With a CA, a URL without a scheme means https. Raises InvalidInput."""
+        """With a CA, every URL means TLS, except an ``http://`` URL of this machine. Raises InvalidInput."""
         return tuple(self._parse(url) for url in self.urls)
 
     def at(self, url: str) -> Target:
-        """The same cluster through one of its URLs, or through an address that it advertises. A stored token goes to
-        such an address only if the context's CA proves that the server belongs to the cluster. Raises InvalidInput."""
-        first = self.nodes[0]
-        url = url if "//" in url else f"{first.scheme}://{url}"
-        other = replace(self, urls=(url,), ca=first.tls if self.ca and first.tls else self.ca, guessed=self._guesses)
+        """The same cluster through one of its URLs, or through an address that it advertises. Such an address gets the
+        token only if a CA can prove that its server belongs to the cluster. Raises InvalidInput."""
+        if "//" not in url:
+            url = f"{'https' if self._has_ca else self.nodes[0].scheme}://{url}"
+        other = replace(self, urls=(url,), ca=self._tls if self._has_ca and url.startswith("https:") else self.ca)
         (node,) = other.nodes
-        if self.stored_token and node not in self.nodes and not (self.ca and node.tls):
-            return replace(other, token=None)
-        return other
+        return other if node in self.nodes or (self._has_ca and node.tls) else replace(other, token=None)
 
     def connect(
         self, node: Endpoint, seconds: float, handshake_seconds: float = 0.0, sock: socket.socket | None = None
     ) -> http.client.HTTPConnection:
         """Open a connection on which the token may be sent. Raises NETWORK_ERRORS or NeedsTls."""
-        connection = node.connect(seconds, handshake_seconds, sock)
-        if node.tls is not None or not self.token or self.warn is None or node in self._plain:
-            return connection
         try:
-            local = is_this_machine(connection.sock.getpeername()[0])
-            if not local or self._guesses:
-                self._check_plain(node, connection, seconds)
-            if not local:
-                _warn_once(self.warn, node)
+            connection = node.connect(seconds, handshake_seconds, sock)
+        except ssl.SSLCertVerificationError as error:
+            if self.ca is None and self._has_cluster_token:
+                error.verify_message = "the server does not have this cluster token, so the token was not sent"
+            raise
+        try:
+            if node.tls is not None:
+                self._follow_rotation(connection)
+            elif self.token and not is_this_machine(connection.sock.getpeername()[0]):
+                raise NeedsTls(
+                    400,
+                    f"the token was not sent to {node.address}, because the client has no CA to verify that node "
+                    "with; ask an admin for a login line (`p2pctl cluster users token NAME`), or put the path of the "
+                    "cluster's ca.pem in P2P_TLS_CA",
+                )
         except BaseException:
             connection.close()
             raise
-        self._plain.add(node)
-        return connection if connection.sock else node.connect(seconds)
+        return connection
 
-    @property
-    def _guesses(self) -> bool:
-        return self.guessed or any("//" not in url for url in self.urls)
-
-    def _check_plain(self, node: Endpoint, connection: http.client.HTTPConnection, seconds: float) -> None:
-        """Send a request without the token. A TLS port rejects it with 400, or closes the connection."""
-        with closing(connection), time_limit(connection.sock, seconds):
-            status, _ = exchange(connection, "GET", "/health", {})
-        if status == 400:
-            raise NeedsTls(
-                status,
-                f"the node at {node.address} speaks TLS, so the token was not sent; run `p2pctl login` with the "
-                f"cluster's --ca-fingerprint, or use https://{node.address} with the CA's file in P2P_TLS_CA",
-            )
+    def _follow_rotation(self, connection: http.client.HTTPConnection) -> None:
+        """Store the CA of the cluster's new token in the context, so that it stops trusting the holders of the old."""
+        if not self.context or not isinstance(self.ca, str) or not (current := authority.successor(connection)):
+            return
+        self._tls.load_verify_locations(cadata=current)  # so that the next connection does not ask again
+        with suppress(SettingsError):  # a read-only context keeps working through the endorsement
+            if (stored := contexts.load(self.context)).ca == self.ca:
+                contexts.save(stored.name, stored.urls, stored.token, current, make_current=False)
 
     def _parse(self, url: str) -> Endpoint:
-        if self.ca is None:
+        if not self._has_ca:
             return Endpoint.parse(url)
-        if "//" not in url or url.lower().startswith("https:"):
-            return Endpoint.parse(url, self._tls, default_scheme="https")
-        node = Endpoint.parse(url)
-        if not is_this_machine(node.host):
-            known, other = f"the context {self.context!r}", "log in again"
-            if isinstance(self.ca, Path):
-                known, other = "P2P_TLS_CA", "unset P2P_TLS_CA"
-            raise InvalidInput(
-                "url",
-                f"{node.url} is unencrypted, although {known} has a CA; use https://{node.address}, "
-                f"or {other} if the cluster does not use TLS",
-            )
-        return node
+        if url.lower().startswith("http:") and is_this_machine((plain := Endpoint.parse(url)).host):
+            return plain
+        return replace(Endpoint.parse(url, self._tls, default_scheme="https"), tls=self._tls)
+
+    @property
+    def _has_ca(self) -> bool:
+        return self.ca is not None or self._has_cluster_token
+
+    @property
+    def _has_cluster_token(self) -> bool:
+        return bool(self.token and is_cluster_token(self.token))
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
         if isinstance(self.ca, ssl.SSLContext):
             return self.ca
-        return trusting(self.ca) if isinstance(self.ca, str) else tls_context(self.ca)
+        if self.ca is not None:
+            given = trusting(self.ca) if isinstance(self.ca, str) else tls_context(self.ca)
+            # The stored CA of a token may be that of an earlier one, whose holders must not get this token.
+            if not self._has_cluster_token or TOKEN_CA not in str(given.get_ca_certs()):
+                return given
+        from coordination.http import token_authority  # slow to import
+
+        return token_authority.of(self.token or "").client_context()
 
 
 def resolve(
@@ -233,7 +221,7 @@ def _current(env: Mapping[str, str]) -> ClusterContext | None:
 
 def _covers(context: ClusterContext, urls: Sequence[str]) -> bool:
     """Whether all `urls` are the context's. Plain HTTP on the port of a TLS node is a different server on this machine,
-    such as a local node in place of a tunnel. On another machine it is a mistake, which `Target.nodes` reports."""
+    such as a local node in place of a tunnel. On another machine, `Target.nodes` uses TLS anyway."""
 
     def is_among(url: str, own: Endpoint) -> bool:
         node = Endpoint.parse(url, unused, default_scheme=own.scheme)
@@ -242,16 +230,3 @@ def _covers(context: ClusterContext, urls: Sequence[str]) -> bool:
 
     unused = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if urls else None  # saves loading the system's CAs
     return all(any(is_among(url, Endpoint.parse(own, unused)) for own in context.urls) for url in urls)
-
-
-def _warn_once(warn: Callable[[str], None], node: Endpoint) -> None:
-    if not _warned.acquire(blocking=False):
-        return
-    try:
-        warn(
-            f"the token is sent unencrypted to {node.url}, so anyone on the network path can read it; "
-            "enable TLS on the cluster (docs/operating/tls.md)"
-        )
-    except Warning:  # the program treats warnings as errors, which must also stop its next request
-        _warned.release()
-        raise

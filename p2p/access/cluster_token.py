@@ -7,6 +7,7 @@ Until the first rotation, that is the token which the node was started with. Fro
     current    the token that nodes send
     pending    new tokens, which are accepted but not sent yet
     former     pairs of a replaced token and the unix time at which it expires, oldest first
+    former_cas pairs of a replaced token's CA and its endorsement of the next, newest first (`p2p.access.node_tls`)
 
 `p2p.access.rotation` writes the record, and `p2p.access.token_delivery` gives the nodes the tokens themselves.
 """
@@ -17,17 +18,28 @@ import asyncio
 import hashlib
 import hmac
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 KIND, NAME = "cluster_token", "digests"
-MOST_KNOWN = 20  # a node's token file may be this many rotations behind
+MOST_KNOWN = 20  # a node's token file and a login's CA may be this many rotations behind
+LEAST_CHARS = 32  # of a new token
 
 Digests = Mapping[str, Any]
 
 
 def digest(token: str) -> str:
     return hashlib.sha256(token.encode("utf-8", "surrogateescape")).hexdigest()
+
+
+def why_too_short(token: str | None) -> str:
+    """Why a new cluster cannot have this token, or "". Anyone who connects can test guesses against a certificate."""
+    if token is None or len(token) >= LEAST_CHARS:
+        return ""
+    return (
+        f"the token has {len(token)} characters, and a new cluster needs a random one of at least {LEAST_CHARS}. "
+        "Make one, and copy it to every node: (umask 077; openssl rand -hex 32 > config/token)"
+    )
 
 
 class ClusterToken:
@@ -59,6 +71,11 @@ class ClusterToken:
     def is_outdated(self) -> bool:
         """Whether the token was rotated without this node."""
         return self.current is not None and self.expiry_of(self.current) is not None
+
+    @property
+    def former_authorities(self) -> Sequence[Sequence[str]]:
+        """The record's `former_cas`, if they lead to the token that this node uses."""
+        return self.digests.get("former_cas", ()) if self.digests is not None and not self.is_outdated else ()
 
     def follow(self, digests: Digests | None) -> None:
         """Applies the record, unless it is older than the last one or names none of this node's tokens. In that case

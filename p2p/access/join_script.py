@@ -28,7 +28,7 @@ OLDEST_PYTHON = (3, 11)
 CONNECT_SECONDS, RESPONSE_SECONDS = 10, 60
 MAX_CA_BYTES = 1 << 20
 POOL_PREFIX = "p2ppool_"  # of the join token of a pool's machine
-NO_TLS = "none"  # in place of the fingerprints; only for a pool's machine
+NO_TLS = "none"  # in place of the fingerprints; only for a pool of a cluster without a token, on loopback
 POOL_PAUSES = (1, 2, 4, 8, 15, 30)  # seconds between the attempts of a pool's machine
 REPORT_PAUSES = (0, 2, 8)  # seconds before each attempt to report a failure
 MAX_REPORT_CHARS = 900  # a node accepts 1,024 bytes from a caller that is no user
@@ -92,7 +92,7 @@ class JoinClient:
     def _download_ca(self, address: str) -> str:
         connection = _connection(address, "")
         try:
-            connection.request("GET", "/ca.pem")
+            connection.request("GET", "/ca.pem?former=1")  # the token may have been rotated since
             text = connection.getresponse().read(MAX_CA_BYTES).decode("latin-1")
         finally:
             connection.close()
@@ -104,7 +104,7 @@ class JoinClient:
 
 
 class PoolCluster(JoinClient):
-    """Retries with each node in turn, because no user is there to do it. Also works without TLS."""
+    """Retries with each node in turn, because no user is there to do it. Also works without a token."""
 
     advice = ""
 

@@ -26,7 +26,7 @@ STILL_ADMIN = "a host that kept the cluster token is still an admin; to end that
 
 CertificateOutcome = Annotated[
     Literal["locked", "shared", "unknown"] | None,
-    says("whether the node's certificate is locked out too, or else why not; null if it has none"),
+    says("whether the node's certificate is locked out too, or else why not; null without the cluster's own CA"),
 ]
 
 
@@ -138,7 +138,7 @@ class Removals:
         if self._cluster.settings.auth_token is None or untrusted.is_untrusted(self._access, node):
             return []
         why = {
-            None: "the cluster does not use TLS",
+            None: "any holder of the cluster token can issue a certificate",
             "shared": "other nodes use the same certificate",
             "unknown": "the cluster does not know its certificate, or whether other nodes use it",
         }.get(record["certificate"])

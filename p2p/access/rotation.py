@@ -20,7 +20,7 @@ from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.responses import At, says
 from p2p.access import token_delivery
-from p2p.access.cluster_token import KIND, NAME, ClusterToken, Digests, digest
+from p2p.access.cluster_token import KIND, MOST_KNOWN, NAME, ClusterToken, Digests, digest
 from p2p.access.records import AccessRecords, RecordChange
 from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster
@@ -66,6 +66,7 @@ class Rotation:
         if digest(new) != digests["current"]:
             await self._deliver(new, digests)  # a node may have started meanwhile
             replaced = _replaced(digests, new, self._token.now() + grace_seconds + SWITCH_SECONDS)
+            replaced = {**replaced, "former_cas": self._endorsing(new)}
             digests = await self._write(replaced, digests, *await self._secrets.rewrap(new))
         delivered = await self._deliver(new, digests)
         digests = await self._write(_replaced(digests, new, self._token.now() + grace_seconds), digests)
@@ -80,6 +81,14 @@ class Rotation:
         stored = (await self._access.stored(KIND)).get(NAME)
         if stored is None or stored["serial"] < own["serial"]:
             await self._write(own, stored, *await self._secrets.rewrap(self._current()))
+
+    def _endorsing(self, new: str) -> list[list[str]]:
+        """The record's `former_cas` once the current token is replaced."""
+        from coordination.http import token_authority  # a node without a token does not need its memory
+
+        old = token_authority.of(self._current())
+        earlier = [list(pair) for pair in self._token.former_authorities]
+        return [[old.pem, old.endorse(token_authority.of(new))], *earlier][:MOST_KNOWN]
 
     def _current(self) -> str:
         if self._token.current is None:

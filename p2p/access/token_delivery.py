@@ -1,7 +1,8 @@
 """How a new cluster token reaches the nodes. The journal has only its digest.
 
 The leader sends it to every trusted member. A node that was down requests it from any peer, and proves with its
-certificate that it is a member. Without TLS it cannot prove that, because its old token may be the one that leaked.
+certificate of the cluster's own CA that it is a member. Without such a CA it cannot prove that, because every holder of
+the old token can issue that token's certificates.
 """
 
 from __future__ import annotations

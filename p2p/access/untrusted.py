@@ -29,6 +29,7 @@ from p2p.cluster.membership.untrusted import is_marked
 from p2p.system.ids import NodeId, node_of
 
 KIND = UNTRUSTED_NODE
+CURRENT_CA = ("token_ca", "current")  # the kind and the name of a record that only untrusted nodes get
 PREFIX = WORKER_PREFIX
 
 

@@ -16,6 +16,7 @@ from typing import Annotated, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
 
+from config.access import USER_PREFIX
 from coordination.access.callers import Role, RoleName
 from coordination.errors import Refused
 from coordination.jobs.ids import id_time_ms
@@ -28,7 +29,7 @@ USER, TOKEN = access_table.USER, "token"
 REMOVED = "removed_user"  # tells a removed user's jobs from those that the cluster token submitted under any name
 EMAIL = "email"  # the address for a user's notifications
 JOBS_AFTER = "jobs_after"  # unix seconds
-PREFIX = "p2p_"
+PREFIX = USER_PREFIX
 NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}"
 RESERVED = frozenset({"populator"})  # the `user` of jobs that the cluster itself submits
 ID_CHARS = 8  # a token's public id is the start of its hash

@@ -46,7 +46,7 @@ from p2p.api.routes.jobs import (
     worker,
 )
 from p2p.api.routes.jobs import records as jobs
-from p2p.api.server import held_open
+from p2p.api.server import held_open, plain_http
 from p2p.api.server.audit import record_write
 from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_type
 from p2p.api.server.context import CONTEXT, Context
@@ -55,15 +55,14 @@ from p2p.api.server.forward import Forwarder
 from p2p.api.server.policy import Policy, Routes, policy_for, policy_of
 from p2p.api.server.relay import DIRECT
 from p2p.api.server.security import (
-    PEER_PATHS,
     SAFE_METHODS,
     Gate,
     check_name_is_trusted,
     check_not_removed,
     check_release,
     has_workers_credential,
-    host_names,
 )
+from p2p.cluster.address_book import host_names
 from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW, ROTATED, STRANGER
 from p2p.system.histograms import Traffic
 
@@ -78,9 +77,16 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
     byte_paths = tuple(route.path.partition("{")[0] for route in all_routes if policy_of(route).accepts_bytes)
     settings = context.settings
     forwarder = Forwarder(context)
-    names = host_names(settings.advertise) | {settings.host}
-    tls, jobs = settings.tls_cert is not None, context.job_credentials
-    gate = Gate(context.token, context.access, names, tls=tls, local_reads=settings.local_reads, jobs=jobs)
+    tls = settings.serves_tls and context.peers.scheme == "https"
+    gate = Gate(
+        context.token,
+        context.access,
+        host_names(settings, context.cluster.address),
+        tls=tls,
+        own_ca=settings.tls_cert is not None,
+        local_reads=settings.local_reads,
+        jobs=context.job_credentials,
+    )
     context.access.subscribe(gate.open_reads.check_now)
 
     @web.middleware
@@ -88,6 +94,8 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
         try:
             if request.version < (1, 0):
                 raise ProblemError(400, "the request line must end with HTTP/1.1", field="(request)")
+            if tls:
+                plain_http.check(request, context)
             check_not_removed(request, context)
             policy = policy_for(request)
             CALLER.set(caller := await _check_access(request, policy))
@@ -119,11 +127,13 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
         try:
             return await gate.check(request, policy.role, for_workers=policy.for_workers)
         except ProblemError as problem:
-            wrong_token = problem.status == 401 and context.token.current and request.path.startswith(PEER_PATHS)
+            wrong_token = (
+                problem.status == 401 and context.token.current and request.path.startswith(plain_http.PEER_PATHS)
+            )
             if wrong_token and ASKER in request.headers and not has_workers_credential(request):
                 if problem.field != ROTATED:
                     context.cluster.refused.note(request.headers[ASKER], STRANGER)
-                elif settings.tls_ca is None:  # with TLS, the node fetches the new token next
+                elif settings.tls_ca is None:  # with an own CA, the node fetches the new token next
                     context.cluster.refused.note(request.headers[ASKER], NEEDS_NEW)
             raise
 

@@ -13,7 +13,7 @@ import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypeVar
 
@@ -71,7 +71,7 @@ class Invocation:
     def target(self, env: Mapping[str, str] = os.environ) -> Target:
         """The nodes, token and CA from the options, the environment and the contexts. Raises Usage."""
         with usage_errors():
-            return replace(resolve(self.url, token_file=self.token_file, context=self.context, env=env), warn=warn)
+            return resolve(self.url, token_file=self.token_file, context=self.context, env=env)
 
     def merge(
         self, *, url: str | None, token_file: Path | None, context: str | None, timeout: float | None, as_json: bool

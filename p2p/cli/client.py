@@ -56,6 +56,7 @@ OTHER_CONTEXT = (
     "for a node on this machine, run `p2pctl cluster context use --none`; for another cluster, "
     "see `p2pctl cluster context list`"
 )
+_NOT_VERIFIED = "check the address, the token and P2P_TLS_CA; a personal token needs its `p2pctl login` line"
 _OTHER_CA = "if the cluster's CA was replaced, run `p2pctl login` with the new --ca-fingerprint and --keep-token"
 _NO_NODE = (
     "to use your team's cluster, run the `p2pctl login` line from its admin. Otherwise "
@@ -256,6 +257,8 @@ def cli_errors(path: str = "") -> Iterator[None]:
 def _unreachable_hint(error: NodeUnreachable) -> str:
     if isinstance(error, ContextUnreachable):
         return _OTHER_CA if UNTRUSTED in error.tls_faults else OTHER_CONTEXT
+    if UNTRUSTED in error.tls_faults:
+        return _NOT_VERIFIED
     return FLEET_HINT if is_fleet_node() else _NO_NODE
 
 
@@ -303,7 +306,7 @@ def add_other_nodes(client: CliClient) -> None:
     with suppress(CliError, InvalidInput, OSError):
         alive = [node["address"] for node in client.get("/nodes")["nodes"].values() if node["state"] == "alive"]
         current, known, target = client.connection.node, client.connection.nodes, client.connection.target
-        others = [target.at(f"{current.scheme}://{address}") for address in alive if address]
+        others = [target.at(address) for address in alive if address]
         advertised = [other.nodes[0] for other in others if other.token == target.token]
         aliases = {current, replace(current, host=socket.gethostbyname(current.host))}
         if aliases.intersection(advertised):

@@ -8,7 +8,6 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr, suppress
-from dataclasses import replace
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -32,9 +31,7 @@ def _completer(find: Callable[[Any, str], Iterable[tuple[str, str]]]) -> Callabl
             root = ctx.find_root().params
             shared = {name: ctx.params.get(name) or root.get(name) for name in ("url", "token_file", "context")}
             call = Invocation(**shared, timeout=DEADLINE_SECONDS)
-            # A warning would garble the prompt. The command that is being completed prints it.
-            target = replace(call.target(), warn=lambda message: None)
-            client = call.client(target, connect_seconds=DEADLINE_SECONDS, slack_seconds=0.0)
+            client = call.client(call.target(), connect_seconds=DEADLINE_SECONDS, slack_seconds=0.0)
             found = [pair for pair in find(client, incomplete) if pair[0].startswith(incomplete)]
         except Exception:
             if os.environ.get("P2P_TRACEBACK"):

@@ -54,6 +54,12 @@ def own_address(settings: Settings, port: int) -> str | None:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def host_names(settings: Settings, address: str | None) -> set[str]:
+    """The names by which this node may be reached. It cannot tell which of its peers it is, so it takes them all."""
+    hosts = {urlsplit(f"//{known}").hostname for known in filter(None, (address, *settings.peers))}
+    return set(filter(None, {*hosts, socket.gethostname(), settings.host_here, "localhost"}))
+
+
 def _outward_address(peers: tuple[str, ...]) -> str:
     """The source address of packets to the first peer on another machine, or else that of the default route.
 

@@ -17,6 +17,7 @@ from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
 from p2p.raft.storage.identity import new_cluster_id
 from p2p.system.ids import ClusterId, DiskId, NodeId, voter_id
+from p2p.system.tls import NOT_OURS
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +27,7 @@ ATTEMPT_SECONDS = 0.5  # the pause between two attempts
 LOG_EVERY_SECONDS = 5.0
 REQUEST_SECONDS = 2.0
 OBJECTING_SECONDS = 3.0  # a node that objects still responds for this long, so that its peers can stop as well
-OBJECTS = "it must not found the cluster, because the data of another host name is beside its own"
+OBJECTS = "it must not found the cluster, and stops with the reason"
 
 
 class WouldFound(Exception):
@@ -188,7 +189,11 @@ class Bootstrapper:
                 return "it rejects this node's token: give all nodes the same --auth-token-file"
             return f"it responds with {error}"
         except PeerUnreachable as error:
-            return str(error).partition(": ")[2] or str(error)
+            why = str(error).partition(": ")[2] or str(error)
+            if why == NOT_OURS:
+                self._mismatch = readiness.WRONG_TOKEN
+                return f"{why}: give all nodes the same --auth-token-file"
+            return why
         except (KeyError, TypeError):
             return "it is not a node of this version"
         if hello.protocol != me.protocol:

@@ -145,7 +145,7 @@ class Cluster:
             token=token,
             tls=tls,
         )
-        own_url = f"{settings.scheme}://127.0.0.1:{port}"
+        own_url = f"{'https' if settings.serves_tls else 'http'}://127.0.0.1:{port}"
         self.tunnel = Tunnel(self.links, base_url=own_url, token=token, tls=tls)
         self.tunnel.is_opening = self._is_opening_tunnel
         self._book = AddressBook(settings.data_dir / "members.json")

@@ -16,6 +16,7 @@ ASKER, CLOCK, SPEAKS = "X-P2P-Node", "X-P2P-Time-Ms", "X-P2P-Protocol"  # header
 MOST = 10
 FORGOTTEN_SECONDS = 60.0  # a node that is still waiting retries within this time
 STRANGER = "it has another token than this cluster. Give it the same --auth-token-file and restart it"
+NO_CERTIFICATE = "it has no certificate of this cluster's own CA. Give it one (docs/operating/tls.md) and restart it"
 NEEDS_NEW = "its cluster token was rotated. Put the new token in its token file and restart it"
 ROTATED = "(rotated token)"  # the `field` of the 401 that a node with an expired cluster token gets
 UNTRUSTED = "(untrusted node)"  # the `field` of an error that concerns an untrusted node or its credential

@@ -3,7 +3,7 @@
     new_hosts.py ── advertising.py, inventory_text.py     adds the hosts of ``up HOST…``
     orders.py ── inventory.py     the hosts in hosts.yaml
        │    ├─── package.py       the release to install ── wheels.py (a wheel of the running code)
-       │    ├─── credentials.py   chooses the token, the CA and whether to use TLS
+       │    ├─── credentials.py   chooses the token and the CA
        │    └─── certificates.py  the cluster's CA and certificate renewal
        ├── login.py               the user's context ── addresses.py (where this machine reaches the nodes)
        ├── hand_over.py           saves the data of a host that leaves ── lock_out.py (keeps that host out)

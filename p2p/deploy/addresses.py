@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ssl
 
+from coordination.http.endpoint import trusting
 from p2p.deploy.inventory import HostPlan, Inventory, bracketed
 from p2p.deploy.ssh.openssh import SshTarget
 
@@ -15,19 +15,14 @@ CONNECT_SECONDS = 3.0
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 
 
-async def urls_of(inventory: Inventory, ca: str | None) -> list[str]:
-    """The URLs of nodes that accept a connection from here, and that of ``p2pctl fleet tunnel``.
-
-    Without TLS the tunnel comes first, so that a token is sent unencrypted only while no tunnel is open.
-    """
-    scheme = "http" if ca is None else "https"
+async def urls_of(inventory: Inventory, ca: str) -> list[str]:
+    """The URLs of nodes that accept a connection from here, and that of ``p2pctl fleet tunnel``."""
     hosts = sorted((host for host in inventory.hosts if host.dialable), key=lambda host: bool(host.spot))[:MOST_HOSTS]
     found = await asyncio.gather(*(_address_of(host, inventory, ca) for host in hosts))
-    direct = [f"{scheme}://{address}" for address in found if address][:MOST_URLS]
+    direct = [f"https://{address}" for address in found if address][:MOST_URLS]
     if direct and all(host.address in LOOPBACK for host in hosts):
         return direct
-    tunnel = f"{scheme}://127.0.0.1:{tunnel_port(inventory)}"
-    return [tunnel, *direct] if ca is None else [*direct, tunnel]
+    return [*direct, f"https://127.0.0.1:{tunnel_port(inventory)}"]
 
 
 def tunnel_port(inventory: Inventory) -> int:
@@ -42,26 +37,21 @@ async def host_name(host: HostPlan, inventory: Inventory) -> str:
     return host.address
 
 
-async def _address_of(host: HostPlan, inventory: Inventory, ca: str | None) -> str | None:
+async def _address_of(host: HostPlan, inventory: Inventory, ca: str) -> str | None:
     """An advertised address may be private, and belong to another machine here. Only TLS can tell."""
     candidates, name = [host.advertise], bracketed(await host_name(host, inventory))
     if host.advertise.rpartition(":")[0] not in (name, bracketed(host.address)):
-        candidates = [f"{name}:{host.p2p_port}", host.advertise] if ca is not None else []
+        candidates = [f"{name}:{host.p2p_port}", host.advertise]
     accepted = await asyncio.gather(*(accepts(address, ca) for address in candidates))
     return next((address for address, ok in zip(candidates, accepted, strict=True) if ok), None)
 
 
-async def accepts(address: str, ca: str | None) -> bool:
+async def accepts(address: str, ca: str) -> bool:
     """Whether a connection succeeds, with a certificate of `ca` under any name (decision 0022). Sends no request."""
     name, _, port = address.rpartition(":")
     try:
-        context = None
-        if ca is not None:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname = False
-            context.load_verify_locations(cadata=ca)
         async with asyncio.timeout(CONNECT_SECONDS):
-            _, writer = await asyncio.open_connection(name.strip("[]"), int(port), ssl=context)
+            _, writer = await asyncio.open_connection(name.strip("[]"), int(port), ssl=trusting(ca))
     except OSError:
         return False
     writer.transport.abort()

@@ -1,4 +1,4 @@
-"""TLS for a fleet: the cluster's CA on this machine, and the issue and renewal of node certificates.
+"""A fleet's own CA on this machine, and the issue and renewal of node certificates.
 
     tls_dir/ca.key        0600; created once and never uploaded
     tls_dir/ca.pem        trusted CAs; the issuing CA comes first (see docs/operating/tls.md for rotation)
@@ -13,7 +13,6 @@ atomic rename. Nodes reload the file every ten seconds (`p2p.loops.tls_watch`) a
 from __future__ import annotations
 
 import datetime
-import ipaddress
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,9 +21,9 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from coordination.http import authority
+from coordination.http import authority, issuing
+from coordination.http.issuing import Key
 from p2p.deploy.inventory import HostPlan, Inventory, make_once
 from p2p.system.errors import CommandFailed, Usage
 
@@ -32,8 +31,6 @@ DAY = datetime.timedelta(days=1)
 CA_VALID = 3650 * DAY
 VALID = 730 * DAY  # only fleet commands renew certificates, and a cluster may see none for a year
 RENEW = 30 * DAY  # nodes raise `tls_expires` 14 days before expiry
-
-Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,21 +74,8 @@ class Authority:
         """The content of ``node.pem``: a new key and its certificate, for both TLS server and client. Raises Usage."""
         self.check()
         assert self.key is not None
-        now, key = _now(), ec.generate_private_key(ec.SECP256R1())
-        ends = min(now + valid, self.certificate.not_valid_after_utc)
-        builder = (
-            _builder(_named(node_id), key.public_key(), self.certificate.subject, now, ends)
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(signs_data=True), critical=True)
-            .add_extension(
-                x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
-                critical=False,
-            )
-            .add_extension(x509.SubjectAlternativeName([_general(name) for name in sorted(names)]), critical=False)
-            .add_extension(_issuer_key_id(self.certificate), critical=False)
-        )
-        certificate = builder.sign(self.key, hashes.SHA256())
-        return _pem_of(key) + certificate.public_bytes(serialization.Encoding.PEM)
+        validity = _from_now(min(_now() + valid, self.certificate.not_valid_after_utc))
+        return b"".join(issuing.for_node(self.certificate, self.key, node_id, names, validity))
 
     def is_trusted_by(self, ca: str) -> bool:
         """Whether nodes with this ``ca.pem`` accept certificates that are issued here."""
@@ -110,7 +94,7 @@ def names_of(plan: HostPlan) -> frozenset[str]:
     names = {plan.node_id, plan.address, "localhost", "127.0.0.1"}
     if plan.dialable:
         names.add(plan.advertise.rpartition(":")[0].strip("[]"))
-    return frozenset(str(_general(name).value) for name in names)
+    return frozenset(str(issuing.general_name(name).value) for name in names)
 
 
 def authority_of(inventory: Inventory) -> Authority | None:
@@ -123,7 +107,7 @@ def authority_of(inventory: Inventory) -> Authority | None:
         if not ca_file.exists():
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             if not key_file.exists():
-                make_once(key_file, _pem_of(ec.generate_private_key(ec.SECP256R1())))
+                make_once(key_file, issuing.pem_of_key(issuing.new_key()))
             # The key determines the CA and its name, so the certificate can safely be recreated, even concurrently.
             make_once(ca_file, _self_signed(_read_key(key_file)), mode=0o644)
         key = _read_key(key_file) if key_file.exists() else None
@@ -168,50 +152,15 @@ def _read_key(path: Path) -> Key:
 
 
 def _self_signed(key: Key) -> bytes:
-    """Creates a CA certificate that passes the strict RFC 5280 checks of Python 3.13."""
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    name, now = _named(f"p2p cluster {own.digest.hex()[:8]}"), _now()
-    builder = (
-        _builder(name, key.public_key(), name, now, now + CA_VALID)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs_data=False), critical=True)
-    )
-    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    name, validity = issuing.named(f"p2p cluster {own.digest.hex()[:8]}"), _from_now(_now() + CA_VALID)
+    serial = x509.random_serial_number()
+    builder = issuing.for_authority(name, key.public_key(), name, validity, serial=serial, path_length=0)
+    return issuing.pem_of(builder.sign(key, hashes.SHA256()))
 
 
-def _builder(
-    subject: x509.Name,
-    key: ec.EllipticCurvePublicKey | rsa.RSAPublicKey,
-    issuer: x509.Name,
-    now: datetime.datetime,
-    ends: datetime.datetime,
-) -> x509.CertificateBuilder:
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
-        .public_key(key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - DAY)  # the clock of a node may be behind
-        .not_valid_after(ends)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
-    )
-
-
-def _usage(*, signs_data: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=signs_data, key_cert_sign=not signs_data, crl_sign=not signs_data, content_commitment=False,
-        key_encipherment=False, data_encipherment=False, key_agreement=False, encipher_only=False, decipher_only=False,
-    )  # fmt: skip
-
-
-def _issuer_key_id(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    """Prefers the identifier in the CA's certificate, which another tool may have computed differently."""
-    try:
-        own = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
-    except x509.ExtensionNotFound:
-        own = x509.SubjectKeyIdentifier(x509.SubjectKeyIdentifier.from_public_key(issuer.public_key()).digest)
-    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
+def _from_now(ends: datetime.datetime) -> issuing.Validity:
+    return issuing.Validity(_now() - DAY, ends)  # the clock of a node may be behind
 
 
 def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
@@ -225,23 +174,6 @@ def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bo
 def _names_in(certificate: x509.Certificate) -> frozenset[str]:
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return frozenset(str(name.value) for name in names)
-
-
-def _general(name: str) -> x509.DNSName | x509.IPAddress:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(name))
-    except ValueError:
-        return x509.DNSName(name)
-
-
-def _named(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-
-
-def _pem_of(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
 
 
 def _public_key(certificate: x509.Certificate) -> bytes:

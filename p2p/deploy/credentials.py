@@ -1,8 +1,8 @@
-"""Chooses the token, the scheme and the CA for a command that writes to hosts.
+"""Chooses the token and the CA for a command that writes to hosts.
 
-The hosts are asked first, because this machine may not be the one that created the cluster. A cluster keeps its scheme
-unless the inventory sets ``tls``, and only a new cluster gets a new token and CA. Files that are missing here are
-copied from the hosts, except for ``ca.key``, which no host has.
+The hosts are asked first, because this machine may not be the one that created the cluster. A cluster keeps its own
+CA, or its token's, unless the inventory sets ``tls``. Only a new cluster gets a new token and CA. Files that are
+missing here are copied from the hosts, except for ``ca.key``, which no host has.
 
 ``p2pctl cluster token rotate`` changes no file on the hosts, and not necessarily the one on this machine. The nodes'
 record of digests says which token is current, so a replaced token is never written to a host.
@@ -60,7 +60,7 @@ async def survey_of(pool: HostPool) -> Survey:
     }
     running = {name: member for name, member in members.items() if member["running"]}
     return Survey(
-        reports=running or {name: member for name, member in members.items() if member["scheme"]},
+        reports=running or {name: member for name, member in members.items() if member["own_ca"] is not None},
         unreachable=unreachable,
         removed=frozenset(newest["removed"]),
         serving=next((asked[name][0] for name, member in running.items() if member["serving"]), None),
@@ -76,41 +76,41 @@ async def copy_missing(host: FleetHost, inventory: Inventory) -> list[str]:
     """Copies the token and the CA's certificate from `host` if this machine lacks them. Returns a note for each."""
     report = await host.order("credentials")
     reports, notes = {host.name: report}, list[str]()
-    if inventory.tls is not False and report["scheme"] == "https":
+    if inventory.tls is not False:
         notes += await asyncio.to_thread(_copy_ca, inventory, reports)
     return [*notes, *(await asyncio.to_thread(choose_token, inventory, reports)).notes]
 
 
 def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[FleetSecrets, list[str]]:
-    tls = _uses_tls(inventory, reports, unreachable) if inventory.tls is None else inventory.tls
-    notes = _copy_ca(inventory, reports) if tls else []
-    authority = authority_of(inventory) if tls else None
+    own_ca = _has_own_ca(inventory, reports, unreachable) if inventory.tls is None else inventory.tls
+    notes = _copy_ca(inventory, reports) if own_ca else []
+    authority = authority_of(inventory) if own_ca else None
     choice = choose_token(inventory, reports)
     return FleetSecrets(token=choice.token, other_tokens=choice.other, authority=authority), [*notes, *choice.notes]
 
 
-def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) -> bool:
+def _has_own_ca(inventory: Inventory, reports: Reports, unreachable: list[str]) -> bool:
     """Decides for an inventory without ``tls``. Raises Failed instead of guessing."""
-    plain = sorted(name for name, report in reports.items() if report["scheme"] == "http")
-    if plain and len(plain) < len(reports):
+    without = sorted(name for name, report in reports.items() if not report["own_ca"])
+    if without and len(without) < len(reports):
         raise CommandFailed(
-            f"{', '.join(plain)}: does not use TLS, but the other hosts do; nothing was changed on any host",
+            f"{', '.join(without)}: lacks the CA of the other hosts; nothing was changed on any host",
             f"set `tls: true` or `tls: false` in {inventory.path}; {ALL_AT_ONCE}",
         )
     if not reports and unreachable and inventory.token_file.exists() and not (inventory.tls_dir / "ca.pem").exists():
         raise CommandFailed(
-            f"cannot tell whether the cluster uses TLS: {', '.join(unreachable)} cannot be reached, and no other host "
-            "has a node; nothing was changed on any host",
-            f"set `tls` in {inventory.path}: true for a new cluster, false for an existing cluster without TLS; "
-            f"for an existing cluster with TLS, copy its ca.pem and ca.key to {inventory.tls_dir}",
+            f"cannot tell whether the cluster has its own CA: {', '.join(unreachable)} cannot be reached, and no other "
+            "host has a node; nothing was changed on any host",
+            f"set `tls` in {inventory.path}: true for a new cluster, false for an existing one without a CA; "
+            f"for one with a CA, copy its ca.pem and ca.key to {inventory.tls_dir}",
         )
-    return not plain
+    return not without
 
 
 def _copy_ca(inventory: Inventory, reports: Reports) -> list[str]:
     """Creates a missing ``ca.pem`` from the hosts' copy, if they have one. Raises CliError."""
     path = inventory.tls_dir / "ca.pem"
-    holders = {report["ca"]: name for name, report in reversed(reports.items()) if report["ca"]}
+    holders = {report["ca"]: name for name, report in reversed(reports.items()) if report["own_ca"] and report["ca"]}
     if not holders or path.exists():
         return []
     if len(holders) > 1:

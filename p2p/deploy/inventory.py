@@ -129,7 +129,9 @@ class InventoryFile(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True)
 
     token_file: str = Field("token", description="Token file, relative to the inventory; `up` creates it")
-    tls: bool | None = Field(None, description="Use a cluster CA (default: true, or as in an existing cluster)")
+    tls: bool | None = Field(
+        None, description="Use the CA in `tls_dir`, not the token's (default: true, or as in an existing cluster)"
+    )
     tls_dir: str = Field("tls", description="CA directory, relative to the inventory; `up` creates it")
     known_hosts: str = Field("~/.ssh/known_hosts", validate_default=True, description="File of trusted SSH host keys")
     ssh_config: str | None = Field(None, description="SSH configuration (default: ~/.ssh/config if there is one)")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import shlex
-from collections.abc import Collection
 from pathlib import Path
 
 import yaml
@@ -26,13 +25,15 @@ _RUN_VERIFIED = (
 )
 
 
-def issuer(inventory: Inventory, trusted: Collection[str]) -> Authority:
-    """The inventory's CA. Raises CliError unless it can issue a certificate for a cluster with these `trusted` CAs."""
-    if not trusted:
+def issuer(inventory: Inventory, cluster: JsonObject) -> Authority | str:
+    """The inventory's CA, or the certificate of the token's if the cluster has no other. `cluster` is the response of
+    ``/invites``. Raises CliError unless the CA can issue a certificate for that cluster."""
+    if not (trusted := cluster["ca_fingerprints"]):
         raise CommandFailed(
-            "the cluster does not use TLS, so a new machine could not verify it or receive its token safely",
-            "turn TLS on (docs/operating/tls.md), or add the machine over ssh with p2pctl fleet up",
+            "the cluster has no token, so a new machine cannot reach it", "start its nodes with --auth-token-file"
         )
+    if token_ca := cluster.get("token_ca"):
+        return str(token_ca)
     found = trusted_authority(inventory, trusted)
     if found is None:
         raise Usage(
@@ -53,7 +54,7 @@ def peers_among(nodes: JsonObject) -> list[str]:
 def contents(
     inventory: Inventory,
     plan: HostPlan,
-    ca: Authority,
+    ca: Authority | str,
     *,
     peers: list[str],
     release: str,
@@ -64,15 +65,16 @@ def contents(
     the home directory, the service manager and the token."""
     unknown = ProbedMachine(home=HOME, user="", uid=-1, python="", systemd=None)
     layout = HostLayout(plan.model_copy(update={"service": "nohup"}), inventory, unknown)
-    files = layout.files(FleetSecrets(token="", authority=ca))
+    files = layout.files(FleetSecrets(token="", authority=ca if isinstance(ca, Authority) else None))
     del files[layout.token]
     files[layout.peers] = (f"--peers {','.join(peers)}\n".encode(), 0o600)
     host = {**layout.spec, "service": plan.service}
-    if trusted:
+    if trusted and isinstance(ca, Authority):
         files[layout.certificate] = (ca.issue(plan.node_id, names_of(plan)), 0o600)
-    else:
+    if not trusted:
+        files[layout.ca] = (_pem(ca), 0o600)
         path, host["address"] = f"{layout.dir}/config/cluster.yaml", UNTRUSTED["host"]
-        settings = yaml.safe_load(files[path][0]) | UNTRUSTED
+        settings = yaml.safe_load(files[path][0]) | UNTRUSTED | {"tls_ca": layout.ca}
         kept = {key: value for key, value in settings.items() if key not in (*WITHHELD, "tls_cert", "tls_key")}
         files[path] = (yaml.safe_dump(kept).encode(), 0o600)
     install = {
@@ -100,11 +102,15 @@ def untrusted_notes(inventory: Inventory, plan: HostPlan) -> list[str]:
     return notes
 
 
-def line(issued: JsonObject, plan: HostPlan, ca: Authority) -> str:
+def line(issued: JsonObject, plan: HostPlan, ca: Authority | str) -> str:
     """The command for the new machine. curl verifies nothing and sends no secret. Python checks the script's digest."""
     addresses, python = issued["addresses"], plan.python or "python3"
     download = "curl -fsSkg -m 20 --noproxy '*' \"https://$a/join.py\""
     interpreter = f"~/{shlex.quote(python[2:])}" if python.startswith("~/") else shlex.quote(python)
     program = _RUN_VERIFIED.format(digest=issued["script_sha256"])
-    words = ["-I", "-c", program, ",".join(addresses), ",".join(authority.certificates(ca.ca)), issued["token"]]
+    words = ["-I", "-c", program, ",".join(addresses), ",".join(authority.certificates(_pem(ca))), issued["token"]]
     return f"for a in {shlex.join(addresses)}; do {download} && break; done | {interpreter} {shlex.join(words)}"
+
+
+def _pem(ca: Authority | str) -> bytes:
+    return ca.ca if isinstance(ca, Authority) else ca.encode()

@@ -125,7 +125,7 @@ def _check(host: LocalHost, machine: service.ProbedMachine, ca: str, *, is_membe
     """Raises OrderError unless the folder is empty or has this very node."""
     settings = host.dir / "config/cluster.yaml"
     if settings.exists():
-        trusted = inspection.certificates(host.cluster_ca) if host.cluster_ca else None
+        trusted = inspection.certificates(host.cluster_ca)
         is_same_cluster = any(certificate in (trusted or "") for certificate in inspection.CERTIFICATE.findall(ca))
         is_same_node = f"node_id: {host.node_id}" in settings.read_text("utf-8").replace("'", "").splitlines()
         if not (is_same_cluster and is_same_node):

@@ -21,7 +21,7 @@ _KEEPER = Path(respawn.__file__).read_bytes()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetSecrets:
-    """`authority` is None if nodes use no TLS, or use certificates that fleet does not manage.
+    """`authority` is None if nodes use their token's CA, or certificates that fleet does not manage.
 
     `other_tokens` are the digests of the same cluster's rotated tokens.
     """

@@ -37,7 +37,7 @@ async def log_in(via: FleetHost, inventory: Inventory) -> JsonObject:
 
 async def _log_in(via: FleetHost, inventory: Inventory) -> JsonObject:
     name, cluster, user = await _context_name(via), await via.order("credentials"), _login_name()
-    ca = cluster["ca"] if cluster["scheme"] == "https" else None
+    ca = await _ca_of(via)
     urls = await addresses.urls_of(inventory, ca)
     token, identity = await _stored_login(via, name, ca, user)
     # Saving first shows that the folder is writable, before a token is issued that could not be issued again.
@@ -46,6 +46,12 @@ async def _log_in(via: FleetHost, inventory: Inventory) -> JsonObject:
         token, identity = await _create_user(via, user)
         await asyncio.to_thread(contexts.save, name, urls, token or cluster["token"], ca)
     return {"context": name, "urls": urls, **identity}
+
+
+async def _ca_of(via: FleetHost) -> str:
+    if not (ca := (await via.order("credentials"))["ca"]):
+        raise CommandFailed(f"{via.name}: its node has not written ca.pem; see p2pctl fleet logs")
+    return str(ca)
 
 
 async def _context_name(via: FleetHost) -> str:
@@ -106,8 +112,9 @@ async def forget_hosts(via: FleetHost, inventory: Inventory, removed: Collection
     with contextlib.suppress(CliError, SettingsError):
         context = await asyncio.to_thread(contexts.load, await _context_name(via))
         staying = tuple(host for host in inventory.hosts if host.name not in removed)
-        urls = await addresses.urls_of(inventory.model_copy(update={"hosts": staying}), context.ca)
-        await asyncio.to_thread(contexts.save, context.name, urls, context.token, context.ca, make_current=False)
+        ca = context.ca or await _ca_of(via)
+        urls = await addresses.urls_of(inventory.model_copy(update={"hosts": staying}), ca)
+        await asyncio.to_thread(contexts.save, context.name, urls, context.token, ca, make_current=False)
 
 
 def is_in_current_context(url: str) -> bool:

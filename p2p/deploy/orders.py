@@ -81,7 +81,9 @@ async def up(
         looks = await pool.all(lambda host: host.look(secrets, was_removed=host.plan.node_id in survey.removed))
         returning = lock_out.returning(pool, survey, looks, readmit)
         shut_out = {*returning, *(name for name, look in looks.items() if _missed_a_rotation(look))}
-        looks |= {name: looks[name] | {"node_pid": None, "speaks": None} for name in shut_out}  # they are stopped below
+        looks |= {
+            name: looks[name] | {"node_pid": None, "in_clear": False} for name in shut_out
+        }  # they are stopped below
         _check_releases(looks)
         _check_same_cluster(fleet, pool, looks, secrets)
         _check_ports(pool, looks)
@@ -359,9 +361,8 @@ def _row(pool: HostPool, host: FleetHost, look: JsonObject) -> JsonObject:
         "runner": look["runner_pid"],
         "free_mb": look["free_mb"],
         "restart_needed": bool(look["settings_newer"] or look["runs"] not in (None, look["release"])),
-        "speaks": look["speaks"],
+        "own_ca": look["own_ca"],
         "token_rotated": look["token_rotated"],
-        "other_scheme": _other_scheme(pool.inventory, host, look),
         "leader": node.get("leader_id"),
     }
 
@@ -457,27 +458,31 @@ async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[FleetSecrets
 
 
 def _check_releases(looks: dict[str, JsonObject]) -> None:
-    """Raises CliError if a node runs a release that is too old to run beside this one."""
+    """Raises CliError if a running node cannot work with a node of this release."""
     running = {name: look["runs"] or look["release"] for name, look in looks.items() if look["node_pid"]}
     if old := sorted(name for name, release in running.items() if release and is_too_old(release.partition("-")[0])):
         raise CommandFailed(
             f"{why_too_old(f'the node on {old[0]}')}; nothing was changed",
             f"{UPGRADE_STEP}: p2pctl fleet down (without --keep-jobs), then p2pctl fleet up",
         )
+    if in_clear := sorted(name for name, look in looks.items() if look["in_clear"]):
+        raise CommandFailed(
+            f"the node on {in_clear[0]} does not use TLS, so this release cannot run beside it; nothing was changed",
+            f"drain the pools, whose machines could not reconnect, and then {ALL_AT_ONCE}",
+        )
 
 
 def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], secrets: FleetSecrets) -> None:
-    """Raises CliError if running nodes use a different token, CA or scheme than this inventory.
+    """Raises CliError if running nodes use a different token or CA than this inventory.
 
     The nodes may belong to another cluster, or this machine may have generated its own secrets. These settings cannot
     change one node at a time, because the first changed node could not reach the others, so no file is written.
     """
-    other = sorted(name for name, look in looks.items() if _other_scheme(pool.inventory, pool.hosts[name], look))
+    other = sorted(name for name, look in looks.items() if _changes_ca(pool.hosts[name], look, secrets))
     if other:
-        scheme = looks[other[0]]["speaks"]
         raise CommandFailed(
-            f"{', '.join(other)}: serves {scheme}, but {fleet.inventory.path} specifies "
-            f"{'http' if scheme == 'https' else 'https'}; nothing was changed on any host",
+            f"{', '.join(other)}: uses {'a CA file' if looks[other[0]]['own_ca'] else 'the CA of its token'}, unlike "
+            f"{fleet.inventory.path}; nothing was changed on any host",
             ALL_AT_ONCE,
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_token"])
@@ -511,8 +516,9 @@ def _check_ports(pool: HostPool, looks: dict[str, JsonObject]) -> None:
     )
 
 
-def _other_scheme(inventory: Inventory, host: FleetHost, look: JsonObject) -> bool:
-    return inventory.tls is not None and look["speaks"] not in (None, host.settings.scheme)
+def _changes_ca(host: FleetHost, look: JsonObject, secrets: FleetSecrets) -> bool:
+    """Whether a running node would switch between a CA file and its token's CA."""
+    return bool(look["node_pid"]) and look["own_ca"] != bool(secrets.authority or host.settings.tls_ca)
 
 
 async def _prepare_restart(host: FleetHost, look: JsonObject, secrets: FleetSecrets) -> None:

@@ -44,7 +44,6 @@ class SshRoute:
 
     host: FleetHost
     traffic: Remote
-    scheme: str
     connections: AsyncExitStack
 
     @classmethod
@@ -60,7 +59,7 @@ class SshRoute:
                 raise CommandFailed(f"{plan.name}: its node does not respond")
             traffic = await stack.enter_async_context(Remote(plan, fleet.inventory))
             (await _open(host, traffic))[1].close()  # sshd may forbid forwarding
-            return cls(host=host, traffic=traffic, scheme=look["speaks"], connections=stack.pop_all())
+            return cls(host=host, traffic=traffic, connections=stack.pop_all())
 
     async def watch(self) -> str:
         """Returns the reason once the route has failed."""
@@ -106,25 +105,22 @@ class SshTunnel:
         with contextlib.closing(server):
             route = await self._first_route(self._fleet.chosen)
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-            await self._announce(route, f"{route.scheme}://{address}")
+            await self._announce(route, address)
             while True:
                 await self._use(route)
                 route = await self._next_route(route.host.plan)
-                self._fleet.say(route.host.name, f"now serves {route.scheme}://{address}")
+                self._fleet.say(route.host.name, f"now serves {address}")
 
-    async def _announce(self, route: SshRoute, url: str) -> None:
+    async def _announce(self, route: SshRoute, address: str) -> None:
         """Names the variables for p2pctl unless the current context has this URL."""
-        inventory, say = self._fleet.inventory, self._fleet.say
+        inventory, say, url = self._fleet.inventory, self._fleet.say, f"https://{address}"
         lines, variables = [], {"P2P_URL": url, "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": inventory.token_file}
         with contextlib.suppress(CliError):  # the tunnel works without the files
             lines += await copy_missing(route.host, inventory)
-        if route.scheme == "https":
-            variables["P2P_TLS_CA"] = ca = "YOUR_CA.pem" if inventory.tls is False else inventory.tls_dir / "ca.pem"
-            lines.append(f"for the dashboard, run `p2pctl cluster dashboard`, or import {ca} into your browser as a CA")
         if not await asyncio.to_thread(is_in_current_context, url):
             words = (f"{name}={shlex.quote(str(value))}" for name, value in variables.items())
             lines.append(f"for p2pctl: export {' '.join(words)}")
-        say(route.host.name, f"is at {url}/dashboard; press Ctrl-C to stop")
+        say(route.host.name, f"is at http://{address}/dashboard; press Ctrl-C to stop")
         for line in lines:
             say("", line)
 

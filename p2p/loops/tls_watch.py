@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from coordination.alert_catalogue import TLS_EXPIRES, TLS_FILES
 from coordination.alerts import AlertBook
@@ -22,12 +22,12 @@ class TlsWatchLoop(Loop):
     name = "TlsWatchLoop"
 
     def __init__(
-        self, tls: Tls, alerts: AlertBook, now_ms: Callable[[], int], on_reload: Callable[[], None] | None
+        self, tls: Tls, alerts: AlertBook, now_ms: Callable[[], int], on_reload: Callable[[], Awaitable[None]]
     ) -> None:
         super().__init__(INTERVAL_SECONDS)
         self._tls, self._alerts, self._now_ms = tls, alerts, now_ms
         self._problem = ""
-        self._on_reload = on_reload  # may block
+        self._on_reload = on_reload
 
     async def turn(self) -> None:
         try:
@@ -35,8 +35,7 @@ class TlsWatchLoop(Loop):
                 self._problem = ""
                 self.stats["renewed"] += 1
                 log.info("reloaded the certificate, which is valid until %s", _date(self._tls.expires_at))
-                if self._on_reload is not None:
-                    await asyncio.to_thread(self._on_reload)
+                await self._on_reload()
         except TlsError as error:
             self._problem = f"{error}; this node keeps using its previous certificate"
             log.error("%s", self._problem)

@@ -13,7 +13,8 @@ from collections.abc import Callable, Sequence
 
 from config.settings import Settings
 from coordination.events import Event, EventType
-from p2p.node import consensus, credentials, daemons, host, lost, reporting, serving, worker
+from p2p.access.cluster_token import why_too_short
+from p2p.node import certificates, consensus, credentials, daemons, host, lost, reporting, serving, worker
 from p2p.node.feature import NodeFeature
 from p2p.node.lost import ClusterLost
 from p2p.node.parts import NodeParts, StartError, log, version
@@ -28,7 +29,7 @@ class Node(NodeParts):
 
     def __init__(self, settings: Settings, features: Sequence[NodeFeature], founding_objection: str = "") -> None:
         super().__init__(settings)
-        self.founding_objection = founding_objection
+        self.founding_objection = founding_objection or why_too_short(self.token.current)
         self._features = features
 
     async def start(self) -> None:
@@ -37,11 +38,13 @@ class Node(NodeParts):
         self.on_stop.append(lambda: lost.stop_runner(self))
         listener = await host.bind_port(self)
         await reporting.start_events_and_alerts(self)  # early, so that a node can report why it stops
+        await certificates.load(self)
         await consensus.open_queue(self)  # peer client, journal, queue state and dispatcher
         credentials.enforce_lock_out(self)
         await host.open_files(self)
         await host.watch_quota(self)
         await credentials.follow_rotations(self)
+        await certificates.keep_ca_file(self)
         reporting.build_status(self, reporting.start_tracing(self))
         daemons.build(self)
         reporting.start_metrics(self)

@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
-from config.settings import Settings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
@@ -28,14 +27,13 @@ from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_of
 from p2p.node import credentials, start_kinds
 from p2p.node.leadership_change import LeadershipChange
-from p2p.node.parts import NodeParts, StartError, log, version
+from p2p.node.parts import NodeParts, log, version
 from p2p.raft.driver import Driver, NotLeader, Stopped, Unknown, boot_seconds, die
 from p2p.raft.election.rank import WAN, Timers
 from p2p.raft.recovery import mark_suspect, open_stores, state_path
 from p2p.raft.replica import Replica
 from p2p.raft.storage import Loaded
 from p2p.system.ids import Index, NodeId
-from p2p.system.tls import Tls, TlsError
 
 HIDDEN_PRIORITY = -10_000  # a voter that accepts no connections leads only until another voter can
 
@@ -43,10 +41,9 @@ HIDDEN_PRIORITY = -10_000  # a voter that accepts no connections leads only unti
 async def open_queue(node: NodeParts) -> None:
     """Opens the journal and the queue state, which is restored from a snapshot if it is corrupt."""
     settings = node.settings
-    node.tls = await asyncio.to_thread(_read_tls, settings)
     node.peers = PeerClient(
         node.token.current,
-        node.tls.client if node.tls else None,
+        node.client_tls,
         node=settings.node_id,
         on_rotated=partial(credentials.on_rotated, node),
     )
@@ -98,14 +95,6 @@ async def _finish_founding(node: NodeParts) -> None:
         await asyncio.to_thread(node.cluster.founding.finish)
 
 
-def _read_tls(settings: Settings) -> Tls | None:
-    cert, key, ca = settings.tls_cert, settings.tls_key, settings.tls_ca
-    try:
-        return Tls(cert, key, ca) if ca else None
-    except TlsError as error:
-        raise StartError(str(error)) from None
-
-
 def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
     def on_rejected(why: str) -> None:
         log.critical("stopping: %s", why.partition("\n")[0])  # `main` prints all of it
@@ -133,7 +122,7 @@ def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
             removed=partial(credentials.on_removed, node),
             broken=die,  # the supervisor restarts the node, and its jobs continue under the runner
         ),
-        tls=node.tls.client if node.tls else None,
+        tls=node.client_tls,
         founding_objection=node.founding_objection,
     )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 
 from coordination.alert_catalogue import DAEMON_FAILED, GPU_ERROR, VOTES_LOST
@@ -35,6 +36,7 @@ from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.drift.watch import DriftWatch
+from p2p.node import certificates
 from p2p.node.parts import NodeParts
 from p2p.raft.recovery import state_path
 from p2p.worker.launch import job_site
@@ -70,8 +72,14 @@ def build(node: NodeParts) -> None:
     if node.token.current is not None and not settings.untrusted:
         _add_token_watch(node)
     if node.tls is not None:
-        copy_ca = partial(job_site.copy_ca, settings, node.job_site) if settings.worker else None
-        node.add_daemon(DaemonType.TLS_WATCH, TlsWatchLoop(node.tls, node.alerts, node.clock.now_ms, copy_ca))
+        watch = TlsWatchLoop(node.tls, node.alerts, node.clock.now_ms, partial(_copy_ca, node))
+        node.add_daemon(DaemonType.TLS_WATCH, watch)
+
+
+async def _copy_ca(node: NodeParts) -> None:
+    await certificates.write_ca(node)
+    if node.settings.worker:
+        await asyncio.to_thread(job_site.copy_ca, node.settings, node.job_site)
 
 
 def start(node: NodeParts) -> None:

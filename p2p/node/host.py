@@ -77,7 +77,7 @@ async def open_files(node: NodeParts) -> None:
         node=settings.node_id,
         here=f"[{host}]:{node.port}" if ":" in host else f"{host}:{node.port}",
         token=node.token.current,
-        tls=node.tls.client if node.tls else None,
+        tls=node.client_tls,
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
         is_untrusted=settings.untrusted,
         archive=None if archive_url is None else BackupArchive(open_bucket(archive_url, must_exist=True)),

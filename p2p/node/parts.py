@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import ssl
 import time
 from collections.abc import Awaitable, Callable
 from importlib import metadata
@@ -77,7 +78,9 @@ class NodeParts:
     notifier: AlertNotifier
     status: NodeStatus
     metrics: MeasuredParts
-    tls: Tls | None = None  # consensus
+    tls: Tls | None = None  # consensus; the files of a cluster's own CA, or an untrusted node's CA
+    server_tls: ssl.SSLContext | None = None
+    client_tls: ssl.SSLContext | None = None
     peers: PeerClient
     journal: DiskLog
     queue_stats: QueueStats

@@ -98,9 +98,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
     app = api.build(context, [table for feature in features for table in feature.routes])
     for feature in features:
         feature.serve(node, context, app)
-    node.on_stop.append(
-        await listen(app, listener, tls=node.tls.server if node.tls and node.settings.tls_cert else None)
-    )
+    node.on_stop.append(await listen(app, listener, tls=node.server_tls))
 
 
 def _add_fleet_history(node: NodeParts, context: Context) -> None:
@@ -179,4 +177,4 @@ def backend_for(
     if leader.node is None or leader.address is None or leader.node == node.settings.node_id:
         raise Refused(503, "no leader is known; nothing was done")
     url = node.peers.url(leader.address, "")
-    return live.HttpBackend(url, node.token.current, tls=node.tls.client if node.tls else None)
+    return live.HttpBackend(url, node.token.current, tls=node.client_tls)

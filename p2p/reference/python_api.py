@@ -68,7 +68,6 @@ EXCEPTIONS = (
     "p2p.client.calls FilesNotReturned",
     "p2p.client.futures JobFailed",
     "p2p.client.fetching IncompleteFetch",
-    "coordination.http.target UnencryptedTokenWarning",
 )
 OF_OPERATORS = (
     "coordination.work_queue get_work_queue",

@@ -85,9 +85,9 @@ CLIENTS = """## Clients
 Contexts are stored in `$XDG_CONFIG_HOME/p2p`, by default `~/.config/p2p`. A context's token is sent only to its own
 URLs, and to nodes that its CA verifies. Inside a job, the current context and `P2P_CONTEXT` are ignored.
 
-With a CA from a context or `P2P_TLS_CA`, `HOST:PORT` means TLS, and an `http://` URL of another machine is an error.
-Without a CA, `https://` is verified with the system's CAs, and other URLs are unencrypted. Sending a token to another
-machine in that way causes a warning, which is an `UnencryptedTokenWarning` in Python.
+A client verifies a node with the CA of its context or `P2P_TLS_CA`, or else with the one that a cluster token implies.
+With any of these, every URL means TLS, except an `http://` URL of the client's own machine. Otherwise `https://` is
+verified with the system's CAs, as for a proxy. A token is never sent unencrypted to another machine.
 """
 PLACES = {
     "HostFields": "#hostsname",

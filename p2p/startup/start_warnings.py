@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from config.settings import Settings, is_loopback
+from config.settings import Settings
+from p2p.access.cluster_token import why_too_short
 from p2p.startup import stored_node
 
 
-def unencrypted_warning(settings: Settings) -> str | None:
-    if settings.tls_ca is not None or is_loopback(settings.host):
+def short_token_warning(settings: Settings) -> str | None:
+    """An existing cluster starts with such a token, because only a running cluster can replace it. Blocks."""
+    token = settings.auth_token.get_secret_value() if settings.auth_token else None
+    if not why_too_short(token) or not stored_node.has_journal(settings.data_dir):
         return None
-    return (
-        f"this node listens on {settings.host} without TLS, so tokens and the data of jobs cross the network "
-        "unencrypted; see docs/operating/tls.md"
-    )
+    return "this node's token is short enough to be guessed; unless it was replaced, run: p2pctl cluster token rotate"
 
 
 def founding_note(settings: Settings) -> str | None:

@@ -1,4 +1,4 @@
-"""The SSL contexts of a node, and readable TLS errors.
+"""The SSL contexts of a node whose cluster has its own CA, and readable TLS errors.
 
 Any peer with a certificate from the cluster's CA is a node, whatever its address, unless the certificate is that of a
 removed node (docs/decisions/0022). Clients check the node's certificate as usual, and authenticate with the token.
@@ -14,9 +14,11 @@ import hashlib
 import math
 import os
 import ssl
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
+
+from coordination.releases import IN_CLEAR
 
 POOL_SUBJECT = "pool "  # starts the common name of a certificate that a pool's nodes share; no node id has a space
 
@@ -27,18 +29,17 @@ _ALERTS = {
     "BAD_CERTIFICATE": "it does not accept this node's certificate",
     "DECRYPT_ERROR": "it does not accept this node's certificate: not of its CA",
     "UNSUPPORTED_CERTIFICATE": "it does not accept this node's certificate: not made for this use",
-    "WRONG_VERSION_NUMBER": "it does not speak TLS",
-    "RECORD_LAYER_FAILURE": "it does not speak TLS",
-    "HTTP_REQUEST": "it does not speak TLS",
+    "WRONG_VERSION_NUMBER": IN_CLEAR,
+    "RECORD_LAYER_FAILURE": IN_CLEAR,
     "UNEXPECTED_EOF_WHILE_READING": "it broke off in the middle of the handshake",
     "NO_SHARED_CIPHER": "there is no cipher that both sides know",
-    "UNSUPPORTED_PROTOCOL": "it speaks only versions of TLS older than 1.2",
+    "UNSUPPORTED_PROTOCOL": "it speaks only versions of TLS older than 1.3",
 }
 
 
-_NOT_OURS = "it is not of the CA that this node trusts"
+NOT_OURS = "its certificate is refused: it has another token or CA than this node"
 # X509_V_ERR_…: signed by a CA of the same name, self-signed, signed by an unknown one.
-_VERDICTS = dict.fromkeys((7, 18, 19, 20, 21), _NOT_OURS)
+_OTHER_ISSUER = (7, 18, 19, 20, 21)
 _REVOKED, _LOCKED_OUT = 23, "it belongs to a removed node"
 
 
@@ -46,16 +47,22 @@ class TlsError(Exception):
     """The TLS settings are unusable. The message names the setting, the file and the cause."""
 
 
-class _Newest(ssl.SSLContext):
+class Delegating(ssl.SSLContext):
     """Delegates each new connection to the latest context, so that holders of this object get renewed certificates."""
 
-    newest: ssl.SSLContext
+    newest: Callable[[], ssl.SSLContext]
+
+    @classmethod
+    def to(cls, newest: Callable[[], ssl.SSLContext]) -> Self:
+        context = cls(ssl.PROTOCOL_TLS_CLIENT)
+        context.newest = newest
+        return context
 
     def wrap_bio(self, *args: Any, **named: Any) -> ssl.SSLObject:
-        return self.newest.wrap_bio(*args, **named)
+        return self.newest().wrap_bio(*args, **named)
 
     def wrap_socket(self, *args: Any, **named: Any) -> ssl.SSLSocket:
-        return self.newest.wrap_socket(*args, **named)
+        return self.newest().wrap_socket(*args, **named)
 
 
 def certificate_id(certificate: Mapping[str, Any]) -> str:
@@ -93,9 +100,13 @@ class Tls:
     An untrusted node has no certificate, and can use only `client`.
     """
 
+    _server: ssl.SSLContext
+    _client: ssl.SSLContext
+
     def __init__(self, cert: Path | None, key: Path | None, ca: Path) -> None:
         self._cert, self._key, self._ca = cert, key, ca
-        self.server, self.client = _Newest(ssl.PROTOCOL_TLS_SERVER), _Newest(ssl.PROTOCOL_TLS_CLIENT)
+        self.server = Delegating.to(lambda: self._server)
+        self.client = Delegating.to(lambda: self._client)
         self.expires_at = math.inf  # unix seconds
         self.certificate = ""  # the id of this node's
         self.locked_out: Container[str] = ()  # the ids of the certificates of removed nodes
@@ -112,9 +123,9 @@ class Tls:
         if self._cert is None or self._key is None:
             _check_readable(("tls_ca", self._ca))
             _reject_locked_out(client := self._client_context(), self)
-            self.client.newest = client
+            self._client = client
             return True
-        self.server.newest, self.client.newest, certificate = self._contexts(self._cert, self._key)
+        self._server, self._client, certificate = self._contexts(self._cert, self._key)
         self.expires_at = float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
         self.certificate = certificate_id(certificate)
         return True
@@ -147,7 +158,7 @@ class Tls:
         return self._verifying(client)
 
     def _verifying(self, context: ssl.SSLContext) -> ssl.SSLContext:
-        context.minimum_version, context.verify_mode = ssl.TLSVersion.TLSv1_2, ssl.CERT_REQUIRED
+        context.minimum_version, context.verify_mode = ssl.TLSVersion.TLSv1_3, ssl.CERT_REQUIRED
         try:
             context.load_verify_locations(self._ca)
         except ssl.SSLError:
@@ -165,8 +176,9 @@ def describe_error(error: BaseException) -> str:
             return os.strerror(cause.errno) if cause.errno > 0 else str(cause.strerror)
         return str(cause) or type(cause).__name__
     if isinstance(inner, ssl.SSLCertVerificationError):
-        verdict = _VERDICTS.get(inner.verify_code) or inner.verify_message or inner.reason
-        return f"its certificate is refused: {verdict}"
+        if inner.verify_code in _OTHER_ISSUER:
+            return NOT_OURS
+        return f"its certificate is refused: {inner.verify_message or inner.reason}"
     reason = str(inner.reason or "").upper()
     known = next((phrase for name, phrase in _ALERTS.items() if name in reason), None)
     return known or f"no TLS with it: {reason.lower().replace('_', ' ') or 'no reason given'}"

@@ -15,7 +15,7 @@ from tests.support.cli import begin
 from tests.support.nodes import NodeProcess
 
 Watch = Callable[..., Watched]
-TOKEN = "correct-horse-battery-staple"
+TOKEN = "correct-horse-battery-staple-of-tests"
 
 
 @pytest.fixture(scope="module")

@@ -31,7 +31,7 @@ from tests.support.patience import HUNG
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 SUBNET = "10.213.{n}"
 HERE = "tests"  # the test's own namespace, which is never cut off
-TOKEN = "a-token-of-the-namespace-tests"
+TOKEN = "a-token-of-the-tests-in-namespaces"
 MAX_PACKET = 65_536
 
 

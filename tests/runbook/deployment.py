@@ -39,7 +39,7 @@ from tests.support.processes import words_of
 
 BLOCK_SECONDS = 3 * NEVER  # a block runs several commands
 NODE_ID = "box-1"
-TOKEN = "a-secret-that-is-only-for-tests"
+TOKEN = "a-secret-that-is-only-for-the-tests"
 
 PKILL = """#!{python} -SEs
 import os, re, signal, subprocess, sys

@@ -9,7 +9,7 @@ from typing import Any
 from tests.support.certificates import Authority
 from tests.support.nodes import NodeProcess
 
-TOKEN = "the-token-of-the-whole-cluster"
+TOKEN = "the-token-of-the-whole-test-cluster"
 
 
 def secured_node(folder: Path, **settings: Any) -> NodeProcess:

@@ -15,13 +15,14 @@ from aiohttp import web
 from coordination.access.callers import CALLER
 from coordination.leader.monitoring.leader_events import HeardUpTo
 from p2p.access import untrusted
+from p2p.access.cluster_ca import cluster_ca
 from p2p.access.records import AccessRecordsCopy
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.ports import JobPorts, ports_here
 from p2p.api.routes.jobs.processes import JobProcesses, look
 from p2p.api.routes.jobs.stacks import Stack, stack_here
 from p2p.api.server.bodies import check_query, query_int, read_object, read_raw
-from p2p.api.server.context import answer, context
+from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
@@ -121,7 +122,7 @@ async def access(request: web.Request) -> web.Response:
     check_query(request, "version", "wait", "own")
     node_context = context(request)
     if "own" in request.query:
-        return answer(request, _for_caller(node_context.access.copy)._asdict())
+        return answer(request, _for_caller(node_context, node_context.access.copy)._asdict())
     version = request.query.get("version")
     node_context.dispatcher.check_leads()
     if not (wait := query_int(request, "wait", least=0, most=60) or 0):
@@ -130,15 +131,19 @@ async def access(request: web.Request) -> web.Response:
     if version == node_context.access.copy.tag and not node_context.stopping.is_set():
         await node_context.access.changed(wait)
     copy = node_context.access.copy
-    return answer(request, {} if version == copy.tag else _for_caller(copy)._asdict())
+    return answer(request, {} if version == copy.tag else _for_caller(node_context, copy)._asdict())
 
 
-def _for_caller(copy: AccessRecordsCopy) -> AccessRecordsCopy:
-    """An untrusted node learns only which nodes it must not connect to."""
+def _for_caller(node_context: Context, copy: AccessRecordsCopy) -> AccessRecordsCopy:
+    """An untrusted node learns only which nodes it must not connect to, and which CA the current token has."""
     if not CALLER.get().untrusted_node:
         return copy
     removed = {node: {**record, "by": None} for node, record in copy.records.get(lock_out.KIND, {}).items()}
-    return copy._replace(records={lock_out.KIND: removed})
+    records = {lock_out.KIND: removed}
+    if node_context.settings.tls_ca is None:  # then `cluster_ca` reads no file
+        (kind, name), ca = untrusted.CURRENT_CA, cluster_ca(node_context.settings, node_context.token)
+        records[kind] = {name: {"pem": "".join(ca.values())}}
+    return copy._replace(records=records)
 
 
 @routes.post("/peer/genesis", Policy(NODE, LOCAL))

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import os
-import socket
 import weakref
 from contextlib import AbstractContextManager, nullcontext
 from functools import lru_cache
@@ -41,6 +40,7 @@ from p2p.api.server.context import Context
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.new_tokens import NewTokens
 from p2p.api.server.open_reads import OpenReads
+from p2p.api.server.plain_http import PEER_PATHS, is_between_nodes
 from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
 from p2p.cluster.lock_out import REMOVED
@@ -48,7 +48,6 @@ from p2p.cluster.outdated_nodes import OUTDATED
 from p2p.cluster.refused_nodes import ASKER, ROTATED, UNTRUSTED
 from p2p.system.tls import certificate_id
 
-PEER_PATHS = "/peer/"
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # Headers that proxies add (RFC 7239). With one of these, a loopback connection says nothing about the real client.
 PROXY_HEADERS, PROXY_HEADER_PREFIX = frozenset({"forwarded", "via", "x-real-ip"}), "x-forwarded-"
@@ -80,10 +79,11 @@ class Gate:
         names: set[str],
         *,
         tls: bool = False,
+        own_ca: bool = False,
         local_reads: bool = True,
         jobs: JobCredentials | None = None,
     ) -> None:
-        self._tls, self._local_reads = tls, local_reads
+        self._tls, self._own_ca, self._local_reads = tls, own_ca, local_reads
         self._token, self._access, self._jobs = token, access, jobs
         self._names = {name.lower() for name in names} | {"localhost"}
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
@@ -98,7 +98,7 @@ class Gate:
         if needed is OPEN:
             _check_small(request)
             return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
-        if self._tls and request.path.startswith(PEER_PATHS) and not has_workers_credential(request):
+        if self._tls and is_between_nodes(request) and not has_workers_credential(request):
             self._check_certificate(request)
         reading = request.method in SAFE_METHODS and needed is VIEWER
         if self._token.current is None:
@@ -197,13 +197,14 @@ class Gate:
         return Caller(node, Role.VIEWER, "worker", request.remote or "")
 
     def _with_former_token(self, request: web.Request, expired_at: float) -> Caller:
-        """An expired cluster token only lets a node with a certificate request the new one. Raises Problem (401)."""
+        """An expired cluster token only lets a node with a certificate of the cluster's own CA request the new one.
+        Raises Problem (401)."""
         if not request.path.startswith(PEER_PATHS):
             when = f" at {clock(expired_at)}" if expired_at else ""
             raise _unauthorized(f"the cluster token was rotated, and this one expired{when}; use the new token")
-        if self._tls and request.path == FETCH_PATH:
+        if self._own_ca and request.path == FETCH_PATH:
             return _unrestricted(request, "cluster")
-        advice = "It fetches the new one. If this message persists, put" if self._tls else "Put"
+        advice = "It fetches the new one. If this message persists, put" if self._own_ca else "Put"
         detail = f"this node's cluster token was rotated. {advice} the new token in its token file and restart it"
         raise ProblemError(401, detail, field=ROTATED, headers={"WWW-Authenticate": "Bearer"})
 
@@ -343,14 +344,6 @@ def _authority(origin: str) -> str:
         return urlsplit(origin).netloc
     except ValueError:
         return ""
-
-
-def host_names(advertise: str | None) -> set[str]:
-    """The names by which this node is reached."""
-    names = {socket.gethostname()}
-    if advertise and advertise != "none":
-        names.add(urlsplit(f"//{advertise}").hostname or "")
-    return names - {""}
 
 
 def check_not_removed(request: web.Request, context: Context) -> None:

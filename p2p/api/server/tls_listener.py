@@ -1,8 +1,7 @@
-"""Accepts TLS connections, and responds to plain HTTP with a readable error.
+"""Accepts TLS and plain HTTP on one port. `plain_http` then decides which plain requests are served.
 
-Asyncio's own server drops a failed handshake silently, and sends unreadable bytes to plain HTTP clients. This listener
-peeks at the first byte, which is 22 in a TLS handshake, and sends other connections a plain 400. A failed handshake is
-logged with the peer's address and the cause.
+The listener peeks at the first byte, which is 22 in a TLS handshake. Asyncio's own server drops a failed handshake
+silently, while this one logs it with the peer's address and the cause.
 """
 
 from __future__ import annotations
@@ -24,19 +23,10 @@ HANDSHAKE = 22  # RFC 8446 §5.1: the type of the first record
 FIRST_BYTE_SECONDS = 10.0  # shorter than aiohttp's idle timeout, which applies after the handshake
 HANDSHAKE_SECONDS = 20.0  # longer than a node waits for one (`p2p.cluster.slow_peers`)
 MAX_HANDSHAKES = 512  # limit on concurrent handshakes; beyond it the oldest is closed
-PLAIN_BYTES = 16 << 10
-PLAIN = (
-    b'{"type":"about:blank","title":"Bad Request","status":400,"detail":"this port speaks TLS: ask for https://",'
-    b'"code":"speaks_tls"}\n'
-)
-ANSWER = (
-    b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
-    b"Content-Length: %d\r\n\r\n%b" % (len(PLAIN), PLAIN)
-)
 
 
 class TlsListener:
-    """Accepts connections on the event loop. `new_protocol` creates the protocol after a successful handshake, and
+    """Accepts connections on the event loop. `new_protocol` creates the protocol of a connection, and
     `log_refusal` receives the cause and a message for each rejected connection."""
 
     def __init__(
@@ -98,11 +88,8 @@ class TlsListener:
                 )
                 return
             if first:
-                self._log_refusal("plain", f"refused {host}: it does not speak TLS")
-                async with asyncio.timeout(FIRST_BYTE_SECONDS):
-                    # Closing the connection with unread bytes would truncate the response.
-                    await self._loop.sock_recv(connection, PLAIN_BYTES)
-                    await self._loop.sock_sendall(connection, ANSWER)
+                await self._loop.connect_accepted_socket(self._new_protocol, connection)
+                return
         except ssl.SSLError as error:
             cause = describe_error(error)
             self._log_refusal(cause, f"refused {host}: {cause}")

@@ -16,7 +16,7 @@ import typer
 import typer.core
 
 from config import contexts
-from config.access import DEFAULT_PORT, SettingsError, read_token
+from config.access import DEFAULT_PORT, USER_PREFIX, SettingsError, is_cluster_token, read_token
 from config.contexts import ClusterContext
 from coordination.errors import InvalidInput
 from coordination.http import authority
@@ -29,7 +29,6 @@ from p2p.cli.output.shapes import plain
 from p2p.system.errors import Usage
 
 app = typer.Typer()
-USER_TOKEN = "p2p_"  # noqa: S105 - only the prefix
 MAX_TOKEN_CHARS = 4096
 _ODD_SPACE = re.compile(r"[^\S ]+")  # a shell does not split words at a no-break space
 _OPTION = re.compile("^[-\u2010-\u2015\u2212]+(?=[a-z])")
@@ -71,9 +70,10 @@ def login(
 ) -> CommandResult:
     """Log in to a cluster, and make it the current context.
 
-    Fetches the cluster's CA and compares it with the fingerprint before the token is sent. The URLs, the token and the
-    CA are stored in ~/.config/p2p, where p2pctl and the Python client find them. `p2pctl cluster users add` prints a
-    complete login command. On a machine with other users, omit --token and paste the token at the prompt.
+    Fetches the cluster's CA and compares it with the fingerprint before the token is sent. The cluster token needs no
+    fingerprint. The URLs, the token and the CA are stored in ~/.config/p2p, where p2pctl and the Python client find
+    them. `p2pctl cluster users add` prints a complete login command. On a machine with other users, omit --token and
+    paste the token at the prompt.
     """
     token_file, name = call.token_file, _bare(name or call.context or "")
     if (token is not None) + (token_file is not None) + keep_token > 1:
@@ -85,10 +85,11 @@ def login(
         addresses = [*(addresses or ()), *filter(None, [call.url])]
         if old and not addresses:  # with a CA, the cluster may have switched to TLS since the last login
             addresses = _addresses(old.urls) if pins or ca else list(old.urls)
-        urls = _urls(addresses, tls=bool(pins or ca))
+        _urls(addresses, tls=bool(pins or ca))  # an invalid URL is reported before the prompt
+        token = old.token if old else read_token({}, token_file) or _token(token)
+        urls = _urls(addresses, tls=bool(pins or ca), implied_ca=bool(token and is_cluster_token(token)))
         name = old.name if old else name or _default_name(urls)
         replaces = contexts.path_of(name).exists()
-        token = old.token if old else read_token({}, token_file) or _token(token)
         ca = ca or (verify_login.fetch_ca(call, urls, pins) if pins else None)
         if old and not (set(_addresses(urls)) <= set(_addresses(old.urls)) or (ca and ca == old.ca)):
             raise Usage(f"--keep-token: change either the URLs or the CA of the context {name!r}, or give the token")
@@ -122,19 +123,19 @@ def _parts(values: Sequence[str]) -> list[str]:
     return [part for value in values for item in value.split(",") if (part := _bare(item))] or [""] * bool(values)
 
 
-def _urls(addresses: Sequence[str], *, tls: bool) -> list[str]:
+def _urls(addresses: Sequence[str], *, tls: bool, implied_ca: bool = False) -> list[str]:
     """Complete URLs without duplicates. An invalid word is not quoted, because it may be a part of the token."""
     if not addresses:
         raise Usage("URL is missing", "paste the whole line that `p2pctl cluster users add` printed")
     urls = []
     for number, word in enumerate(_parts(addresses), 1):
         text = word.partition("|")[0]  # Slack writes a link as <URL|label>
-        if text.startswith(USER_TOKEN) or text.lower().startswith("sha256:"):
-            raise Usage(f"put {'--token' if text.startswith(USER_TOKEN) else '--ca-fingerprint'} before its value")
+        if text.startswith(USER_PREFIX) or text.lower().startswith("sha256:"):
+            raise Usage(f"put {'--token' if text.startswith(USER_PREFIX) else '--ca-fingerprint'} before its value")
         if "//" not in text and not text.rstrip("/").rpartition("]")[2].count(":"):
             text = f"{text.rstrip('/')}:{DEFAULT_PORT}"
         try:
-            node = Endpoint.parse(text, default_scheme="https" if tls else "http")
+            node = Endpoint.parse(text, default_scheme="https" if tls or implied_ca else "http")
         except InvalidInput:
             raise Usage(f"URL number {number} is not a node URL such as https://gpu-01:{DEFAULT_PORT}") from None
         if tls and node.tls is None:
@@ -171,7 +172,7 @@ def _token(given: str | None) -> str | None:
         except EOFError:
             typed = ""
         given = " ".join(_repaired([typed]))
-    return (_bare(given) if _bare(given).startswith(USER_TOKEN) else given.strip()) or None
+    return (_bare(given) if _bare(given).startswith(USER_PREFIX) else given.strip()) or None
 
 
 def _context_to_renew(name: str) -> ClusterContext:

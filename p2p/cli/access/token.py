@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from config import contexts
-from config.access import SettingsError, read_token, with_home
+from config.access import SettingsError, is_cluster_token, read_token, with_home
 from config.atomic_files import write_private
 from coordination.wording import clock
 from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
@@ -57,18 +57,18 @@ def rotate(
     target, new = call.target(), secrets.token_hex(32)
     client = call.client(target)
     _repeat(client, "/admin/token/prepare", {"token": new})
-    is_cluster_token = target.token is not None and not target.token.startswith("p2p_")
-    places = _places(call, target.token or "") if is_cluster_token and not stdout else {}
+    uses_old = is_cluster_token(target.token) if target.token else False
+    places = _places(call, target.token or "") if uses_old and not stdout else {}
     _save(new, places, as_json=call.as_json)
     try:
-        client = call.client(replace(target, token=new)) if is_cluster_token else client
+        client = call.client(replace(target, token=new)) if uses_old else client
         response = _repeat(client, "/admin/token/activate", {"token": new, "grace_seconds": grace_seconds})
     except CliError as error:
         error.hint = "the old token may still be valid; run this command again, with the new token or your own"
         raise
     if call.as_json:
         return CommandResult({**response, "saved_in": list(places), "token": None if places else new})
-    for line in _report(response, uses_tls=target.nodes[0].tls is not None):
+    for line in _report(response):
         say(plain(line))
     return None
 
@@ -126,14 +126,13 @@ def _save(new: str, places: Places, *, as_json: bool) -> None:
         say(plain("the new token is on stdout; keep it" if place == "stdout" else f"saved the new token in {place}"))
 
 
-def _report(response: JsonObject, *, uses_tls: bool) -> list[str]:
+def _report(response: JsonObject) -> list[str]:
     lines = [
         f"these nodes use the new token: {', '.join(response['nodes'])}",
         f"the old token is valid until {clock(response['old_valid_until'])}; replace any other copies of it",
         "in a fleet, now run `p2pctl fleet up`, which writes the new token to config/token here and on the hosts",
     ]
     if missed := ", ".join(response["missed"]):
-        by_hand = "put the new token in their token files before they start"
-        advice = "they fetch the new token when they return, or log that they cannot" if uses_tls else by_hand
+        advice = "put the new token in their token files before they start, unless the cluster has its own CA"
         lines.append(f"warning: these nodes are down: {missed}; {advice}")
     return lines

@@ -147,12 +147,11 @@ def _issue(call: Invocation, path: str, body: JsonObject) -> CommandResult:
             f"a removed user had this name, and {issued['user']} now owns that user's jobs, files and schedules"
         )
         remaining_work.offer_to_stop(call, issued["user"], may_ask=False)
-    urls = _reachable([client.url, *issued["urls"]])
+    own = f"https://{client.connection.node.address}" if issued["ca_fingerprint"] else client.url
+    urls = _reachable([own, *issued["urls"]])
     words = ["p2pctl", "login", ",".join(urls)]
     if issued["ca_fingerprint"] is not None:
         words += ["--ca-fingerprint", issued["ca_fingerprint"]]
-    else:
-        terminal.err("warning: the cluster does not use TLS, so the token will cross the network unencrypted")
     if _is_loopback(urls[0]):
         terminal.err("warning: the nodes have only loopback addresses, so this login works only on their machine")
     if "role" in body:  # a new user; the login stays the last line

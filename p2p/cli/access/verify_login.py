@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from coordination.errors import NodeUnreachable, Refused
@@ -36,6 +37,8 @@ def fetch_ca(call: Invocation, urls: Sequence[str], pins: Sequence[str]) -> str:
         if any(pin in offered for pin in pins):
             _report_differences(list(offered), pins)
             return "".join(pem for fingerprint, pem in offered.items() if fingerprint in pins)
+        if former := _former_ca(node, pins, call.timeout or CONNECT_SECONDS):
+            return former
         failures.append(
             CommandFailed(
                 f"the CA of {node.url} does not have the given fingerprint, so the token was not sent",
@@ -48,6 +51,14 @@ def fetch_ca(call: Invocation, urls: Sequence[str], pins: Sequence[str]) -> str:
         if responded
         else TargetUnreachable("; ".join(failure.sentence for failure in failures), failures[0].hint)
     )
+
+
+def _former_ca(node: Endpoint, pins: Sequence[str], seconds: float) -> str:
+    """The cluster token may have been rotated since the login line was made. The next command stores the new CA."""
+    with suppress(NodeUnreachable, Refused):
+        offered = authority.download(node, seconds, former=True)
+        return "".join(pem for fingerprint, pem in offered.items() if fingerprint in pins)
+    return ""
 
 
 def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
@@ -64,7 +75,7 @@ def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
 def identity(call: Invocation, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
     """The response of ``/whoami``. Raises CliError."""
     try:
-        found = call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)).get("/whoami")
+        found = call.client(Target(tuple(urls), token, ca)).get("/whoami")
     except TargetUnreachable as error:
         hint = _NETWORK
         if UNTRUSTED in error.tls_faults:

@@ -108,7 +108,7 @@ def skipped_checks(machine: MachineFacts | None, cluster: ClusterFacts | Visit |
             skipped[check] = "the cluster could not be queried"
         elif judge(cluster) is None:
             # These apply only to some clusters, so they may have no finding although they have their data.
-            data = {"tls": cluster.tls, "confinement": cluster.confinement, "isolation": cluster.confinement}
+            data = {"confinement": cluster.confinement, "isolation": cluster.confinement}
             skipped[check] = "the node gave no data" if data.get(check) is None else "not relevant to this cluster"
     for check in (*judge_machine.UNREACHABLE_CHECKS, *judge_machine.CHECKS):
         if machine is None:

@@ -33,7 +33,7 @@ TWO_LOOKS_SECONDS = 1.0  # minimum time between the two reads of the term
 MAX_VISITS = 250
 PENDING_LOOKED_AT = 50
 NO_LEADER = 503  # other checks report that
-SPEAKS_TLS = "it speaks TLS, but the URL is not https:// and no CA is known"
+SPEAKS_TLS = "it needs TLS, and the client has neither the cluster token nor a CA"
 Progress = Callable[[str], None]
 
 
@@ -60,7 +60,7 @@ class Asker:
 
     target: Target
     deadline: float
-    scheme: str = "http"
+    urls: dict[str, str] = field(default_factory=dict)  # of the addresses that the user has named
     factor: int = 1
 
     def allow_for(self, round_trip_seconds: float) -> None:
@@ -70,7 +70,7 @@ class Asker:
 
     def at(self, address: str) -> Target:
         """Raises InvalidInput."""
-        return self.target.at(f"{self.scheme}://{address}")
+        return self.target.at(self.urls.get(address, address))
 
     def get(self, address: str, path: str) -> NodeReply:
         """Returns network errors as the reply's `outcome`; never raises them. `address` is HOST:PORT."""
@@ -100,8 +100,8 @@ class Asker:
             connection.close()
         if body is None:
             return NodeReply(ContactOutcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
-        if status == 400 and body.get("code") == "speaks_tls":
-            return NodeReply(ContactOutcome.TLS, SPEAKS_TLS)
+        if status == 400 and body.get("code") == "speaks_tls":  # with a token, the request would have used TLS
+            status = 401
         return NodeReply(ContactOutcome.ANSWERED, "", status, body, began, time.time())
 
 
@@ -122,7 +122,7 @@ def ask_cluster(
     """Collect the facts from the node at `address` and the other members. If that node fails, return the failed
     visit."""
     begun = time.monotonic()
-    asker = Asker(target, begun + WHOLE_SECONDS, scheme)
+    asker = Asker(target, begun + WHOLE_SECONDS, {address: f"{scheme}://{address}"})
     say(f"querying {address}")
     visit, first = visit_node(asker, address)
     if visit.token is False and visit.report is None and target.token:  # reads from its machine may need no token
@@ -155,7 +155,6 @@ def ask_cluster(
     facts = replace(
         facts,
         on_member=is_this_machine(address),
-        tls=scheme == "https",
         token_given=target.token is not None,
         token=visit.token,
         elections=changes,

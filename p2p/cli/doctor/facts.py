@@ -185,7 +185,6 @@ class ClusterFacts:
     asked: SelfReport
     members: tuple[ExaminedMember, ...] = ()
     not_visited: int = 0
-    tls: bool | None = None  # whether the queried node uses TLS
     token_given: bool = False
     token: bool | None = None  # whether the queried node accepted the token
     voters: VotersFacts | None = None

@@ -5,7 +5,6 @@ A check returns findings only for problems. `CHECKS` has the message for a check
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
 
 from coordination.alert_catalogue import NODE_REFUSED
@@ -23,7 +22,6 @@ LAG_ENTRIES, SILENT_SECONDS = 1_000, 0.6
 SILENT_ROUND_TRIPS = 8  # a far voter may be silent for this much longer, as after a lost packet
 MANY_ELECTIONS = 4
 THIS_MACHINE = "(this machine)"
-_LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|\[::1\]")
 _BACK_TO_WORK = "p2pctl nodes undrain NODE or p2pctl nodes uncordon NODE lets it accept jobs again"
 _PORTS = see(OPERATIONS, "Ports")
 _BEHIND_NAT = see(OPERATIONS, "Nodes behind NAT")
@@ -129,7 +127,7 @@ def _address_fix(m: ExaminedMember) -> str:
     if m.visit.outcome is ContactOutcome.HANGS:
         return see(DAEMONS, "The node hangs")
     if m.visit.outcome is ContactOutcome.TLS:
-        return "give all nodes a valid certificate from the same CA: docs/operating/tls.md"
+        return "give all nodes the same token, or a valid certificate from the same CA: docs/operating/tls.md"
     if m.visit.outcome in (ContactOutcome.SILENT, ContactOutcome.NO_ROUTE):
         gone = m.state == "suspect"
         return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_PORTS}"
@@ -215,20 +213,6 @@ def token(c: ClusterFacts) -> list[Finding] | None:
         for m in c.members
         if m.visit is not None and m.visit.token is False
     ]
-
-
-def tls(c: ClusterFacts) -> list[Finding] | None:
-    """Whether traffic between machines is encrypted. This machine counts, and so does a member without an address."""
-    hosts = {(m.address or "").rpartition(":")[0] for m in c.members if m.state != "left"}
-    is_one_machine = c.on_member and (len(hosts) < 2 or all(map(_LOOPBACK.fullmatch, hosts - {""})))
-    if c.tls is not False or is_one_machine:
-        return [] if c.tls else None
-    says = "the nodes do not use TLS, so tokens and the data of jobs cross the network unencrypted"
-    fix = (
-        "set `tls: true` in config/hosts.yaml, and run `p2pctl fleet down --keep-jobs` and `p2pctl fleet up`; "
-        "for nodes that you start yourself, see docs/operating/tls.md"
-    )
-    return [warning("tls", says, fix)]
 
 
 def cluster_id(c: ClusterFacts) -> list[Finding]:
@@ -396,7 +380,6 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "clock": (clock, "the clocks agree within 2 s"),
     "version": (version, "all nodes have the same version and run the same code"),
     "token": (token, "the nodes accept the given token"),
-    "tls": (tls, "connections are encrypted"),
     "cluster": (cluster_id, "all nodes belong to the same cluster"),
     "quorum": (quorum, "the cluster can lose a voter, or has only one"),
     "sites": (sites, "no site has a majority of the votes"),

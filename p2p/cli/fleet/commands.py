@@ -156,8 +156,8 @@ def up(
 
     For example: p2pctl fleet up box-1 box-2 ann@203.0.113.13:2222
 
-    A new cluster uses TLS. A host without Python 3.11 or newer gets one from uv, without root. Running nodes are not
-    restarted. Changes that need a restart are reported.
+    A new cluster gets its own CA. A host without Python 3.11 or newer gets one from uv, without root. Running
+    nodes are not restarted. Changes that need a restart are reported.
     """
     what = package.find(package_)
     added = hosts.add(destinations) if destinations else []
@@ -171,7 +171,7 @@ def up(
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is up to date")
     lines += map(terminal.plain, result["notes"])
-    warnings = [*show.fault_tolerance(result), *output.tls_warning(inventory, result)]
+    warnings = show.fault_tolerance(result)
     warnings += output.open_hosts(inventory, result, tried_sudo=apparmor)
     has_failed = apparmor and (result["open_hosts"] or result["unchecked_hosts"])
     steps = [*output.login(result["login"]), *output.next_steps(inventory, result)]
@@ -188,7 +188,7 @@ def status(hosts: Hosts) -> CommandResult:
     leads = f"{result['leader']} leads" if result["leader"] else "the nodes do not agree on a leader"
     if len(failed) == len(result["nodes"]):
         leads = "no host could be checked, so the state of the cluster is unknown"
-    warnings = [*show.fault_tolerance(result), *output.tls_warning(hosts.inventory, result)]
+    warnings = show.fault_tolerance(result)
     if any(row.get("token_rotated") for row in result["nodes"]):
         warnings.append("the token was rotated; to update the token files here and on the hosts: p2pctl fleet up")
     return CommandResult(result, [_table(result), *reasons, leads, *warnings], 0 if well else 1)
@@ -421,9 +421,7 @@ def _cells(row: JsonObject) -> list[str]:
         row["node"],
         row["state"] or "-",
         row["role"] or "-",
-        ready
-        + (", restart needed" if row["restart_needed"] else "")
-        + (f", still speaks {row['speaks']}" if row["other_scheme"] else ""),
+        ready + (", restart needed" if row["restart_needed"] else ""),
         "-" if row["lag"] is None else str(row["lag"]),
         str(row["jobs"]),
         row["version"] or "-",

@@ -62,7 +62,7 @@ def invite(
     inventory, plan = inventories.load_with(inventories.find(file), name, _host_keys(keys or []))
     client = call.client()
     listed, nodes = client.get("/invites"), client.get("/nodes")["nodes"]
-    ca = invitation.issuer(inventory, listed["ca_fingerprints"])
+    ca = invitation.issuer(inventory, listed)
     trusted = _is_trusted(call, plan.node_id, trusted, listed, nodes)
     versions = {row["version"] for row in nodes.values() if row["state"] == "alive" and row["version"]}
     wheel = what.wheel()

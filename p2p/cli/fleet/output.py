@@ -1,4 +1,4 @@
-"""What ``p2pctl fleet`` prints about access to the cluster: the login, TLS, open and removed hosts, and next steps."""
+"""What ``p2pctl fleet`` prints about access to the cluster: the login, open and removed hosts, and next steps."""
 
 from __future__ import annotations
 
@@ -14,20 +14,6 @@ from p2p.deploy.onhost.protocol import JsonObject
 
 OVERRIDES = ("P2P_URL", "P2P_CONTEXT", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_AUTH_TOKEN", "P2P_TOKEN")
 KEPT = "users' stored files, job folders and logs were kept"
-
-
-def tls_warning(inventory: Inventory, result: JsonObject) -> list[str]:
-    """Warns if a node serves plain HTTP, and says how to switch."""
-    if not any(row.get("speaks") == "http" for row in result["nodes"]):
-        return []
-    option = _inventory_option(inventory)
-    because = " (`tls: false`)" if inventory.tls is False else ""
-    first = "run" if inventory.tls else f"set `tls: true` in {inventory.path}, then run"
-    switch = f"p2pctl fleet down --keep-jobs{option} && p2pctl fleet up{option}"
-    return [
-        f"warning: the cluster does not use TLS{because}, so its token and its jobs cross the network unencrypted",
-        f"  to turn TLS on while jobs keep running, {first}: {switch}",
-    ]
 
 
 def open_hosts(inventory: Inventory, result: JsonObject, *, tried_sudo: bool = False) -> list[str]:
@@ -132,21 +118,19 @@ def linked_folders(name: str, left: JsonObject) -> list[str]:
 
 def next_steps(inventory: Inventory, result: JsonObject) -> list[str]:
     """Commands to paste that show how to reach the cluster."""
-    scheme = "https" if any(row.get("speaks") == "https" for row in result["nodes"]) else "http"
     port, urls = tunnel_port(inventory), result["login"]["urls"]
-    tunnel_url = f"{scheme}://127.0.0.1:{port}"
+    tunnel_url = f"https://127.0.0.1:{port}"
     is_tunnel_needed = urls in ([], [tunnel_url]) and inventory.hosts[0].address != "127.0.0.1"
     url = next((url for url in urls if url != tunnel_url), tunnel_url)
-    ca = inventory.tls_dir / "ca.pem" if scheme == "https" and inventory.tls is not False else None
     tunnel = f"  p2pctl fleet tunnel{_inventory_option(inventory)} --port {port}"
-    if scheme == "http" or not result["login"]["context"]:  # a browser does not know the CA
-        tunnel += f"      # then {tunnel_url}/dashboard"
-    commands = ["  p2pctl status", "  p2pctl cluster dashboard"] if result["login"]["context"] else []
-    if ca is not None or scheme == "http":  # otherwise only the user knows where the CA is on this machine
-        commands.append(f"  curl{f' --cacert {_quoted(ca)}' if ca else ''} {url}/health")
+    commands = ["  p2pctl status", "  p2pctl cluster dashboard"]
+    if not result["login"]["context"]:
+        tunnel, commands = f"{tunnel}      # then http://127.0.0.1:{port}/dashboard", []
+    if inventory.tls is not False and any(row.get("own_ca") for row in result["nodes"]):
+        commands.append(f"  curl --cacert {_quoted(inventory.tls_dir / 'ca.pem')} {url}/health")
+    else:
+        commands.append(f"  curl {url.replace('https://', 'http://')}/health")
     lines = [f"the cluster token is in {inventory.token_file}"]
-    if ca is not None and not result["login"]["context"]:
-        lines.append(f"for the dashboard, import {ca} into your browser as a certificate authority")
     if is_tunnel_needed:
         return [
             *lines,

@@ -81,7 +81,7 @@ class EarlyDownload:
         connection, nodes = self._client.connection, self._client.get("/nodes")["nodes"]
         for member in members:
             if member["outputs"] and (address := nodes.get(member["worker"], {}).get("address")):
-                target = connection.target.at(f"{connection.node.scheme}://{address}")
+                target = connection.target.at(address)
                 if target.nodes[0] in connection.nodes:  # see `add_other_nodes`
                     direct = Connection(target, policy=connection.policy, pool=connection.pool)
                     self._sources.append(transfers.DownloadSource(direct.address()))

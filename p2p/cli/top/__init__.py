@@ -11,20 +11,17 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
 from rich.console import Console
 
 from coordination.http.target import Target
-from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.top import draw
-from p2p.cli.top.fetch import CONNECT_SECONDS, Fetcher
+from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.view import TopView
 from p2p.system import portable
-from p2p.system.errors import CliError
 
 
 def run(target: Target, *, interval: float, single: bool, owner: dict[str, str] | None = None) -> int:
@@ -38,9 +35,6 @@ def run(target: Target, *, interval: float, single: bool, owner: dict[str, str] 
         return once(fetcher, console)
     from p2p.cli.top.screen import Screen
 
-    if target.token and target.nodes[0].tls is None:  # the screen would hide the warning about an unencrypted token
-        with suppress(CliError):
-            CliClient(target, connect_seconds=CONNECT_SECONDS).check_listens()
     screen = Screen(fetcher, console)
     fetcher.changed = screen.changed
     return screen.run()

@@ -29,7 +29,7 @@ from typing import Any
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from coordination.links import FAR_SECONDS
-from coordination.releases import UPGRADE_STEP, why_too_old
+from coordination.releases import IN_CLEAR, UPGRADE_STEP, why_too_old
 from p2p.cluster.lock_out import REMOVED, RemovedNodeGuard
 from p2p.cluster.membership import events
 from p2p.cluster.membership.config import MembershipConfig
@@ -61,6 +61,7 @@ from p2p.system.histograms import NETWORK_BOUNDS, Histogram, HistogramSnapshot
 from p2p.system.ids import ClusterId, DiskId, NodeId
 from p2p.system.patient_loop import next_beat
 from p2p.system.tasks import cancel_all, wait_for_event
+from p2p.system.tls import NOT_OURS
 
 log = logging.getLogger(__name__)
 
@@ -127,6 +128,7 @@ class Gossip:
         self.refusals: dict[str, JoinRefused] = {}  # by address: the newest refusal of a join
         self.unreachable: dict[str, str] = {}  # by address: why there was no response
         self.rejection = ""  # why peers reject this node's credentials; empty once a peer responds
+        self.in_clear = ""  # names a peer without TLS; empty once another peer responds
         self._lock_out = lock_out or RemovedNodeGuard()
         self.outdated = OutdatedNodes(self.member)
         self.network = Network(node)
@@ -491,7 +493,7 @@ class Gossip:
         event: events.Event
         try:
             event = events.Answered(send.id, await self._post(send))
-            self.rejection = ""
+            self.rejection = self.in_clear = ""
         except ExchangeFailed as error:
             event = events.Failed(send.id, str(error), refused=error.refused)
             if error.problem.get("field") == ROTATED:
@@ -501,8 +503,11 @@ class Gossip:
             if error.problem.get("field") in (REMOVED, ROTATED) or (error.problem and not self._config.trusted):
                 self.rejection = str(error.problem.get("detail"))
                 self._warn(("rejected",), "%s rejects this node: %s", send.to_address, self.rejection)
-            elif error.status in (401, 403):
-                self._wrong_token(send.to_address, error.status, joining=joining)
+            elif error.status in (401, 403) or str(error) == NOT_OURS:
+                self._wrong_token(send.to_address, joining=joining)
+            elif str(error) == IN_CLEAR:
+                self.in_clear = f"the node at {send.to_address} is rejected: {IN_CLEAR}"
+                self._warn(("in clear",), "%s", self.in_clear)
             elif error.status is not None:
                 self._warn((send.to_address, error.status), "%s responds to gossip with %s", send.to_address, error)
         except MalformedMessage as error:
@@ -557,13 +562,13 @@ class Gossip:
             self.unreachable[address] = why
         self._join_outcome(address)
 
-    def _wrong_token(self, address: str, status: int, *, joining: bool) -> None:
-        reason = "the two nodes have different cluster tokens"
+    def _wrong_token(self, address: str, *, joining: bool) -> None:
+        reason = "the two nodes have different cluster tokens or CAs"
         fix = "give both nodes the same token (--auth-token-file or RINGRIFT_CLUSTER_AUTH_TOKEN)"
         if joining:
             self._report_refusal(JoinRefused("token", reason, fix, address))
         else:
-            self._warn((address, status), "%s refuses gossip with HTTP %d: %s; %s", address, status, reason, fix)
+            self._warn((address, "token"), "no gossip with %s: %s; %s", address, reason, fix)
 
     def _refused(self, refused: events.ExchangeRefused) -> None:
         where = refused.address or str(refused.node)

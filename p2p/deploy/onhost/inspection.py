@@ -35,7 +35,8 @@ def look(host: LocalHost, files: list[str]) -> JsonObject:
         "port_taken": None if node_pid else processes.port_user(host),
         "node": node_client.get_page(host, "/status?consistency=stale") if node_pid else None,
         "ready": ready,
-        "speaks": node_client.actual_scheme(host, ready) if ready else None,
+        "in_clear": bool(ready and ready["reason"] != node_client.NO_RESPONSE and node_client.is_in_clear(host)),
+        "own_ca": host.ca is not None,
         "trusts": certificates(host.ca) if node_pid and host.ca else None,
         "certificate": node_certificate(host.dir / "config/node.pem"),
         "token_digest": token.digest(in_use) if in_use else None,
@@ -115,22 +116,20 @@ def settings_newer(host: LocalHost, node_pid: int | None) -> bool:
 
 
 def credentials(host: LocalHost) -> JsonObject:
-    """The cluster's credentials on this host. The scheme is None on a host that has neither a running node nor
+    """The cluster's credentials on this host. `own_ca` is None on a host without
     settings. `version` is that of the node's access records, from which `removed` and `rotation` come."""
     running = processes.lock_holder(host.data / "node.lock") is not None
-    serving, scheme = False, None
+    serving = False
     if running:
         ready = node_client.readiness(host)
-        serving, scheme = ready["ready"] or ready["reason"] == "draining", node_client.actual_scheme(host, ready)
-    elif (host.dir / "config/cluster.yaml").exists():
-        scheme = "http" if host.ca is None else "https"
+        serving = ready["ready"] or ready["reason"] == "draining"
     access = host.access_records()
     removed = [node for node, record in access["records"].get("removed_node", {}).items() if record["locked"]]
     return {
         "running": running,
         "serving": serving and host.node_id not in removed,
-        "scheme": scheme,
-        "ca": certificates(host.ca or host.dir / "config/ca.pem") or None,
+        "own_ca": host.ca is not None if (host.dir / "config/cluster.yaml").exists() else None,
+        "ca": certificates(host.cluster_ca) or None,
         "token": token.in_use(host),
         "version": access["version"],
         "removed": removed,

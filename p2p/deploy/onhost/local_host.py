@@ -37,13 +37,13 @@ class LocalHost:
 
     @property
     def ca(self) -> Path | None:
-        """The CA file in the settings that `p2pctl fleet` wrote, or None if the node does not serve TLS."""
+        """The CA file in the settings that `p2pctl fleet` wrote, or None unless the node has a certificate of it."""
         return self.cluster_ca if self._file("tls_cert") else None
 
     @property
-    def cluster_ca(self) -> Path | None:
-        """The CA by which the node verifies others. An untrusted node has one, and no certificate of its own."""
-        return self._file("tls_ca")
+    def cluster_ca(self) -> Path:
+        """The CA by which the node verifies others: that of its settings, or else its token's."""
+        return self._file("tls_ca") or self.data / "ca.pem"
 
     def _file(self, setting: str) -> Path | None:
         with contextlib.suppress(OSError):

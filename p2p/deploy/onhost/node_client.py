@@ -1,4 +1,4 @@
-"""HTTP requests to this host's node, over TLS if it is configured."""
+"""HTTP requests to this host's node, over TLS if the cluster has its own CA."""
 
 from __future__ import annotations
 
@@ -17,15 +17,13 @@ from p2p.deploy.onhost.protocol import JsonObject, OrderError
 from p2p.deploy.onhost.token import in_use
 
 NO_RESPONSE = "it does not respond"
-ALL_AT_ONCE = "TLS must be switched on all nodes together: p2pctl fleet down --keep-jobs, then p2pctl fleet up"
+ALL_AT_ONCE = (
+    "restart all nodes together, while their jobs keep running: p2pctl fleet down --keep-jobs, then p2pctl fleet up"
+)
 
 
 class TlsConnectionError(OSError):
-    """A TLS connection failed. `speaks_http` means that the node serves plain HTTP despite its settings."""
-
-    def __init__(self, sentence: str, *, speaks_http: bool) -> None:
-        super().__init__(sentence)
-        self.speaks_http = speaks_http
+    """A TLS connection failed."""
 
 
 def request(
@@ -50,13 +48,9 @@ def request(
         response = connection.getresponse()
         return response.status, json.loads(response.read() or b"null")
     except ssl.SSLCertVerificationError as error:
-        raise TlsConnectionError(f"its certificate is rejected: {error.verify_message}", speaks_http=False) from None
+        raise TlsConnectionError(f"its certificate is rejected: {error.verify_message}") from None
     except ssl.SSLError as error:
-        plain = error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST")
-        mixed = f"it serves http, but is configured for https; {ALL_AT_ONCE}"
-        raise TlsConnectionError(
-            mixed if plain else f"the TLS handshake failed: {error.reason}", speaks_http=plain
-        ) from None
+        raise TlsConnectionError(f"the TLS handshake failed: {error.reason}") from None
     except (http.client.HTTPException, ValueError) as error:
         raise OSError(f"invalid response: {error or type(error).__name__}") from None
     finally:
@@ -66,7 +60,7 @@ def request(
 def _tls_context(ca: Path) -> ssl.SSLContext:
     """Trusts certificates of this CA under any name, as nodes do (decision 0022). Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.load_verify_locations(ca)
     return context
@@ -92,18 +86,13 @@ def readiness(host: LocalHost) -> JsonObject:
     return {"ready": status == 200, "reason": body.get("reason") or body.get("detail")}
 
 
-def actual_scheme(host: LocalHost, ready: JsonObject) -> str:
-    """The scheme that the running node serves, or the configured one if it does not respond."""
-    configured = "http" if host.ca is None else "https"
-    if ready["ready"] or ready["reason"] == NO_RESPONSE:
-        return configured
-    try:
-        status, _ = request(host, "GET", "/health", seconds=5.0)
-    except TlsConnectionError as error:
-        return "http" if error.speaks_http else configured
-    except OSError:
-        return configured
-    return "https" if status == 400 else configured  # a TLS port responds to plain HTTP with 400
+def is_in_clear(host: LocalHost) -> bool:
+    """Whether the running node is one of 0.6.0 without TLS, which has no CA to serve."""
+    connection = http.client.HTTPConnection(host.address, host.port, timeout=5.0)
+    with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
+        connection.request("GET", "/ca.pem")
+        return connection.getresponse().status == http.client.NOT_FOUND
+    return False
 
 
 def ask(host: LocalHost, method: str, path: str, body: Any, within: float, token: str | None = None) -> JsonObject:

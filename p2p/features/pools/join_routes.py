@@ -17,12 +17,12 @@ from typing_extensions import TypedDict
 
 from config.settings import NODE_ID
 from coordination.errors import Refused
-from coordination.http import authority
 from coordination.http.link import BYTES
 from coordination.jobs.field_types import StrictModel
 from coordination.pools.records import MachinePool, RentedMachine
 from coordination.responses import says
 from p2p.access import untrusted
+from p2p.access.cluster_ca import cluster_ca
 from p2p.access.cluster_token import digest
 from p2p.api.routes.access.invites import TOKEN, reject_token
 from p2p.api.routes.access.users import NO_STORE
@@ -63,8 +63,8 @@ class PoolJoinPlan(TypedDict):
 
     node: str
     cluster_token: Annotated[str | None, says("for an untrusted node, its worker's credential; null without a token")]
-    ca: Annotated[str | None, says("the certificates of the trusted CAs; null without TLS")]
-    certificate: Annotated[str | None, says("the key and the certificate of trusted nodes; null without TLS")]
+    ca: Annotated[str | None, says("the certificates of the trusted CAs; null if the node needs no file of them")]
+    certificate: Annotated[str | None, says("the key and the certificate of trusted nodes; null without an own CA")]
     settings: Annotated[dict[str, Any], says("the node's settings, without those that depend on the machine")]
     managed: Annotated[list[str], says("the settings that the machine must not change")]
     resources: Annotated[dict[str, Any], says("the node's resources file")]
@@ -157,11 +157,13 @@ async def _presented(request: web.Request, name: str, used: str | None = None) -
 
 
 async def _plan(node_context: Context, pool: MachinePool, machine: RentedMachine) -> PoolJoinPlan:
-    options, ca = node_options.options_of(pool), node_context.settings.tls_ca
+    options, settings = node_options.options_of(pool), node_context.settings
+    needs_ca = settings.tls_ca is not None or not machine.trusted  # otherwise the machine derives it from the token
+    ca = await asyncio.to_thread(cluster_ca, settings, node_context.token) if needs_ca else {}
     return {
         "node": machine.name,
         "cluster_token": node_context.token.current if machine.trusted else None,
-        "ca": "".join(authority.certificates(await asyncio.to_thread(ca.read_bytes)).values()) if ca else None,
+        "ca": "".join(ca.values()) or None,
         "certificate": await node_certificate.usable(pool, node_context) if machine.trusted else None,
         "settings": joining.node_settings(pool, machine, node_context.cluster),
         "managed": list(node_options.MANAGED),

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from coordination.errors import InvalidInput
-from coordination.http import authority
 from coordination.pools.records import MachinePool, RentedMachine
 from p2p.access import join_script
+from p2p.access.cluster_ca import cluster_ca
 from p2p.access.cluster_token import digest
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
@@ -47,7 +47,7 @@ def with_new_token(pool: MachinePool, machine: RentedMachine) -> tuple[str, Rent
 async def join_command(pool: MachinePool, name: str, token: str, cluster: JoinLeader) -> str:
     """The line that makes the machine `name` a node. It is one simple command, to which a provider may append options.
 
-    `cluster` is the leader's `NodeParts` or `Context`: anything with their attributes `cluster` and `secrets`. Raises
+    `cluster` is the leader's `NodeParts` or `Context`: anything with the attributes of `JoinLeader`. Raises
     ProviderError if the machine could not join, so that it is not requested.
     """
     try:
@@ -56,7 +56,7 @@ async def join_command(pool: MachinePool, name: str, token: str, cluster: JoinLe
             await node_certificate.usable(pool, cluster)
     except InvalidInput as error:
         raise ProviderError(f"its nodes cannot join: {error}") from None
-    digests = await asyncio.to_thread(_digests, cluster.cluster.settings.tls_ca)
+    digests = await asyncio.to_thread(_digests, cluster)
     addresses = peers_of(cluster.cluster)[:MAX_ADDRESSES]
     while addresses:
         line = join_line.line(python, digests, addresses, token=token, name=name)
@@ -96,9 +96,9 @@ def node_settings(pool: MachinePool, machine: RentedMachine, cluster: Cluster) -
     return merged(defaults, options_of(pool).settings) | own
 
 
-def _digests(ca: Path | None) -> join_line.Digests:
+def _digests(leader: JoinLeader) -> join_line.Digests:
     """Blocks."""
-    fingerprints = ",".join(authority.certificates(ca.read_bytes())) if ca else join_script.NO_TLS
+    fingerprints = ",".join(cluster_ca(leader.cluster.settings, leader.token)) or join_script.NO_TLS
     script = Path(join_script.__file__)
     python, shell = (hashlib.sha256(path.read_bytes()).hexdigest() for path in (script, script.with_name("join.sh")))
     return join_line.Digests(python, shell, fingerprints)

@@ -1,4 +1,4 @@
-"""The TLS certificate that the nodes of a trusted pool share. Untrusted nodes get none.
+"""The TLS certificate that the nodes of a trusted pool share, if the cluster has its own CA.
 
 The CA's key is on no node, so the cluster cannot issue a certificate for each machine. An admin's ``p2pctl`` issues one
 for the pool. It is stored in the pool's record, encrypted like a secret, but it is not one that a job could request.
@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from config.atomic_files import write_private
 from coordination.errors import InvalidInput
 from coordination.pools.records import MachinePool
+from p2p.access.cluster_token import ClusterToken
 from p2p.access.secrets import UNREADABLE, Secrets
 from p2p.cluster.cluster import Cluster
 from p2p.system.tls import POOL_SUBJECT, Tls, TlsError
@@ -31,18 +32,20 @@ class JoinLeader(Protocol):
     def cluster(self) -> Cluster: ...
     @property
     def secrets(self) -> Secrets: ...
+    @property
+    def token(self) -> ClusterToken: ...
 
 
 async def usable(pool: MachinePool, leader: JoinLeader) -> str | None:
-    """The key and the certificate, or None without TLS. Raises InvalidInput unless the cluster accepts them now."""
+    """The key and the certificate, or None without an own CA. Raises InvalidInput unless they are accepted now."""
     settings, given = leader.cluster.settings, pool.node.get(KEY)
     if settings.tls_ca is None:
         if isinstance(given, str):
-            raise InvalidInput(_FIELD, "the cluster does not use TLS; leave it out")
+            raise InvalidInput(_FIELD, "the cluster has no CA of its own, so its nodes need none; leave it out")
         return None
     remedy = "give the pool one with --inventory FILE, or with --node-option certificate=FILE"
     if given is None:
-        raise InvalidInput(_FIELD, f"the cluster uses TLS, so the pool's nodes need a certificate; {remedy}")
+        raise InvalidInput(_FIELD, f"the cluster has its own CA, so the pool's nodes need a certificate; {remedy}")
     pem = await _in_clear(pool, given, leader)
     if pem is None:
         raise InvalidInput(_FIELD, f"{UNREADABLE}; {remedy}")

@@ -39,7 +39,7 @@ LEADER_SETTINGS = SECRET_SETTINGS | {
 POOL_SETTINGS = frozenset({"cluster.max_clock_skew_seconds", "files.undeclared_outputs_mb", "files.share_urls"})
 LOCAL_SETTINGS = frozenset({
     "node_id", "host", "port", "advertise", "peers", "voter", "priority", "spot", "pool", "adopt", "data_dir",
-    "log_dir", "resources", "worker", "local_reads", "start_wait_seconds",
+    "log_dir", "resources", "worker", "local_reads", "plain_http_networks", "start_wait_seconds",
     "auth_token", "auth_token_file", "tls_cert", "tls_key", "tls_ca",  # a node with the wrong ones cannot join
     "jobs_file", "alerts.webhook_file", "smtp.password_file",  # the content is compared, and the path is not
     "smtp.ca_file", "alerts.no_leader_seconds",

@@ -276,8 +276,8 @@ class NodeStatus:
         unfit, leader = self.driver.view.unfit, self.leadership.leader.node
         if leader is None and unfit:  # why there is no leader, such as the full disk of a single node
             return readiness.reason(readiness.DISK, unfit)
-        if self.leaderless() and (outdated := self.cluster.gossip.outdated.reason()):
-            return readiness.reason(readiness.REJECTED, outdated)
+        if self.leaderless() and (why := self.cluster.gossip.outdated.reason() or self.cluster.gossip.in_clear):
+            return readiness.reason(readiness.REJECTED, why)
         if self.leaderless():
             return readiness.reason(readiness.NO_LEADER, "no leader")
         if leader == self.settings.node_id and not self.dispatcher.leads:

@@ -21,7 +21,7 @@ from tests.support.platforms.builds import node_prefix
 from tests.support.platforms.programs import needs
 
 BEFORE_CONFINEMENT = "75a3d704"  # a release whose stored cluster has no record of it
-TOKEN = "a-token-that-only-tests-have"
+TOKEN = "a-token-that-only-the-tests-may-have"
 
 
 @pytest.fixture(scope="module")

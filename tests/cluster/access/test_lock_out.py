@@ -19,7 +19,7 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.sources.documents import Page
 
-TOKEN = "the-first-token-of-these-tests"
+TOKEN = "the-first-token-of-these-tests-alone"
 
 
 class Team(ClusterProcesses):

@@ -39,7 +39,7 @@ from tests.support.ports import free_port
 from tests.support.route_policies import ROLES, harmless_request
 from tests.support.sources.documents import Page
 
-TOKEN = "a-token-that-only-tests-have"
+TOKEN = "a-token-that-only-the-tests-may-have"
 
 
 class Team:

@@ -17,7 +17,7 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.sources.documents import Page, run
 
-TOKEN = "token-token-token-token"
+TOKEN = "token-token-token-token-token-token"
 VALUE = "hf_Zq81kT0ps3cr3t"
 # The commands check for this, so that they do not contain the value.
 HAS_VALUE = 'test "${#KEY}${KEY#hf_Zq81kT0ps}" = 173cr3t'

@@ -22,7 +22,7 @@ from tests.support.patience import HUNG
 from tests.support.platforms.programs import needs
 from tests.support.sources.documents import Page, run
 
-TOKEN = "a-token-that-only-tests-have"
+TOKEN = "a-token-that-only-the-tests-may-have"
 
 
 class Made:

@@ -29,7 +29,7 @@ from tests.support.patience import HUNG
 from tests.support.ports import free_port
 
 NOBODY, SOMEBODY = 65534, 65533
-TOKEN = "correct-horse-battery-staple"
+TOKEN = "correct-horse-battery-staple-of-tests"
 JSON = {"Content-Type": "application/json"}
 needs_root = pytest.mark.skipif(os.getuid() != 0, reason="only root can act as another user")
 

@@ -23,7 +23,7 @@ SEED = int(os.environ.get("P2P_SEED", "0")) or 1
 EXAMPLES = 15 if ROUNDS else 5
 PHASES = "examples,coverage,fuzzing,stateful"
 SECONDS = 3600.0  # far more than a run takes on any machine
-TOKEN = "a-token-of-the-tests-only"
+TOKEN = "a-token-of-the-tests-and-of-nothing-else"
 # Log text that indicates a bug, from Python and from `p2p.api.server.errors`.
 TROUBLE = ("Traceback", "unexpected error")
 

@@ -26,7 +26,7 @@ from tests.support.ports import free_port
 from tests.support.terminals import OnTerminal
 
 WELL, WRONG, USAGE = range(3)
-TOKEN = "correct-horse-battery-staple"  # for tests only
+TOKEN = "correct-horse-battery-staple-of-tests"  # for tests only
 
 
 class Diagnosis:

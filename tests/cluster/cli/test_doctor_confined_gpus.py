@@ -14,7 +14,7 @@ from tests.support.platforms.fake_cuda import FakeCuda
 from tests.support.platforms.fake_driver import H100, FakeDriver
 from tests.support.platforms.programs import lack
 
-TOKEN = "a-token-that-only-tests-have"
+TOKEN = "a-token-that-only-the-tests-may-have"
 
 
 def test_admin_sees_a_fault_that_only_confined_jobs_have(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

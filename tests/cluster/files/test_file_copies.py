@@ -34,7 +34,7 @@ from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, dest
 from tests.support.patience import HUNG
 from tests.support.platforms.builds import PREVIOUS_RELEASE, node_prefix
 
-TOKEN = "a-token-that-only-tests-have"
+TOKEN = "a-token-that-only-the-tests-may-have"
 VOTERS = ("n1", "n2", "n3")
 HIDDEN = "w"
 

@@ -27,7 +27,7 @@ from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait
 from tests.support.servers.collector import Collector
 from tests.support.sources.monitoring import dashboard_queries, metrics_in, recorded, rule_queries
 
-TOKEN = "a-token-that-only-tests-have"
+TOKEN = "a-token-that-only-the-tests-may-have"
 VOTERS = ("n1", "n2", "n3")
 
 

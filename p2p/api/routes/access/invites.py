@@ -15,11 +15,11 @@ from typing_extensions import TypedDict
 
 from config.settings import NODE_ID
 from coordination.errors import Refused
-from coordination.http import authority
 from coordination.http.link import BYTES
 from coordination.jobs.field_types import Number, Root, StrictModel, Whole
 from coordination.responses import AsOf, says
 from p2p.access import confinement, join_script, untrusted
+from p2p.access.cluster_ca import cluster_ca
 from p2p.access.invites import AGAIN, Invite, InviteRecord, Invites
 from p2p.api.routes.access.removal import let_back_in
 from p2p.api.routes.access.users import NO_STORE
@@ -65,7 +65,8 @@ class InviteList(TypedDict):
     """The open invites, and the others of about the last week."""
 
     invites: list[InviteRecord]
-    ca_fingerprints: Annotated[list[str], says("the CAs that the leader trusts; empty without TLS")]
+    ca_fingerprints: Annotated[list[str], says("the CAs that the leader trusts; empty without a token")]
+    token_ca: Annotated[str | None, says("the certificate of the token's CA; null if the cluster has its own CA")]
     trusts_new_machines: Annotated[bool, says("whether new pools and invites get the cluster token by default")]
     untrusted_nodes: Annotated[list[str], says("the nodes that have or had a worker's credential")]
     as_of: AsOf
@@ -108,16 +109,23 @@ def prepare(app: web.Application) -> None:
 async def listing(request: web.Request) -> Json[InviteList]:
     """Lists the invites for new machines."""
     node_context = context(request)
-    as_of, path = await node_context.read_point(request), node_context.settings.tls_ca
-    fingerprints = list(authority.certificates(await asyncio.to_thread(path.read_bytes))) if path else []
+    as_of = await node_context.read_point(request)
+    fingerprints = list(await asyncio.to_thread(cluster_ca, node_context.settings, node_context.token))
     listed: InviteList = {
         "invites": await _invites(node_context).listing(),
         "ca_fingerprints": fingerprints,
+        "token_ca": _token_ca(node_context),
         "trusts_new_machines": trusts_new_machines(node_context),
         "untrusted_nodes": sorted(await node_context.access.stored(untrusted.KIND)),
         "as_of": as_of,
     }
     return answer(request, listed, as_of=as_of)
+
+
+def _token_ca(node_context: Context) -> str | None:
+    if node_context.settings.tls_ca is not None:
+        return None
+    return "".join(cluster_ca(node_context.settings, node_context.token).values()) or None
 
 
 def trusts_new_machines(node_context: Context) -> bool:
@@ -127,10 +135,10 @@ def trusts_new_machines(node_context: Context) -> bool:
 @routes.post("/invites", Policy(ADMIN))
 @operation("addInvite", {201: PLAIN}, body=NewInvite, example=EXAMPLE, problems=(409,))
 async def add(request: web.Request, body: NewInvite) -> Json[IssuedInvite]:
-    """Creates an invite, and returns its join token. It replaces the node's earlier invite. The cluster needs TLS."""
+    """Creates an invite, and returns its join token. It replaces the node's earlier invite."""
     node_context, content = context(request), {"install": body.install, "files": body.files}
-    if node_context.settings.tls_ca is None or node_context.token.current is None:
-        raise Refused(409, "invites need a cluster with TLS and a token")
+    if node_context.token.current is None:
+        raise Refused(409, "invites need a cluster with a token")
     if len(json.dumps(content)) > MOST_BYTES:
         raise Refused(413, f"the node's settings exceed {MOST_BYTES >> 10} KiB", field="files")
     if not (addresses := _addresses(node_context)):

@@ -12,10 +12,10 @@ from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER, Role, RoleName
 from coordination.errors import InvalidInput, Refused
-from coordination.http import authority
 from coordination.jobs.field_types import Number, StrictModel
 from coordination.responses import AsOf, says
 from p2p.access import users
+from p2p.access.cluster_ca import cluster_ca
 from p2p.access.invites import Invites
 from p2p.access.records import RecordChange
 from p2p.access.users import Expiry, Issued, UserRecord
@@ -86,7 +86,9 @@ class IssuedToken(Issued):
     urls: Annotated[list[str], says("live nodes that accept connections, voters first")]
     ca_fingerprint: Annotated[
         str | None,
-        says("`sha256:` and the digest of the CA's certificate, with commas if there are several; null without TLS"),
+        says(
+            "`sha256:` and the digest of the CA's certificate, with commas if there are several; null without a token"
+        ),
     ]
 
 
@@ -253,6 +255,6 @@ async def _login(node_context: Context) -> tuple[list[str], str | None]:
     settings = node_context.settings
     live = [row for row in node_context.nodes().values() if row.get("address") and row["state"] == "alive"]
     live.sort(key=lambda row: (row["leaving"], row["role"] == "worker", row["spot"]))
-    ca = await asyncio.to_thread(settings.tls_ca.read_bytes) if settings.tls_ca else b""
-    urls = [f"{settings.scheme}://{row['address']}" for row in live[:MOST_URLS]]
-    return urls, ",".join(authority.certificates(ca)) or None
+    ca = await asyncio.to_thread(cluster_ca, settings, node_context.token)
+    urls = [node_context.peers.url(str(row["address"]), "") for row in live[:MOST_URLS]]
+    return urls, ",".join(ca) or None

@@ -157,7 +157,7 @@ def _node_options(
 ) -> dict[str, Any]:
     """Turns ``--node-option`` and ``--inventory`` of ``p2pctl nodes pools`` into the field `node` of a pool.
 
-    The leader validates it. Raises CliError. On a cluster with TLS it has a new certificate from the CA of `inventory`,
+    The leader validates it. Raises CliError. If the cluster has its own CA, that of `inventory` issues a certificate,
     where None means the default file. A new pool gets one if it is `trusted`, where None means the cluster's default.
     With `is_new=False`, a pool gets a new certificate only if `inventory` is given, or if it becomes trusted.
     """
@@ -168,7 +168,8 @@ def _node_options(
         options["certificate"] = _read(Path(file).expanduser())
     elif trusted is not False and (is_new or trusted or inventory is not None):
         cluster = call.client().get("/invites")
-        if cluster["ca_fingerprints"] and (trusted or not is_new or cluster["trusts_new_machines"]):
+        has_own_ca = cluster["ca_fingerprints"] and not cluster.get("token_ca")
+        if has_own_ca and (trusted or not is_new or cluster["trusts_new_machines"]):
             options["certificate"] = _issue(pool_name, inventory, cluster["ca_fingerprints"])
     return options
 
@@ -214,7 +215,7 @@ def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
     from p2p.system.tls import POOL_SUBJECT
 
     path = inventories.find(file)
-    needs = "the cluster uses TLS, so the pool's nodes need a certificate"
+    needs = "the cluster has its own CA, so the pool's nodes need a certificate"
     if not path.exists():
         raise Usage(f"{needs}, and there is no inventory {path}", f"pass the fleet's --inventory, {_OWN_CERTIFICATE}")
     inventory = inventories.load(path)
