@@ -18,9 +18,10 @@ log_dir: logs
 # jobs_file: config/jobs.yaml
 # resources: config/resources.yaml   # overrides detection: cpus, memory_mb, disk_mb, only_gpus, gpus, fixture, labels
 worker: true
-# auth_token_file: /etc/p2p/token    # mode 0600, at least 16 characters
+# auth_token_file: /etc/p2p/token    # mode 0600, random, at least 32 characters; it implies TLS
 local_reads: true                 # false: a GET from this machine needs a token too
-# tls_cert: /etc/p2p/node.pem       # mutual TLS between nodes: all three or none (docs/operating/tls.md)
+plain_http_networks: []           # such as [172.17.0.0/16]: their clients may send a token without TLS
+# tls_cert: /etc/p2p/node.pem       # for your own CA instead of the token's: all three or none (docs/operating/tls.md)
 # tls_key: /etc/p2p/node.key        # mode 0600
 # tls_ca: /etc/p2p/ca.pem           # a CA that signs only this cluster's nodes
 start_wait_seconds: 30            # how long to wait at start for the previous process to exit

@@ -12,7 +12,7 @@ LOOPBACK = {"null": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S
 
 
 def own_node() -> ClusterContext | None:
-    """The URL and the CA of the node that this Python was installed for, if that node uses TLS. It has no token."""
+    """The URL and the CA of the node that this Python was installed for, if it has a CA file. It has no token."""
     prefix = Path(sys.prefix)  # DIR/releases/NAME, or DIR/current
     folder = prefix.parent.parent if prefix.parent.name == "releases" else prefix.parent
     with suppress(OSError, KeyError, UnicodeError):

@@ -3,7 +3,7 @@
 # A test checks this file against the code.
 
 token_file: token                 # relative to this file; `up` creates it with mode 0600. Do not commit it
-# tls: true                       # TLS with a private CA; default: true for a new cluster, unchanged for an existing one
+# tls: true                       # a CA of its own, not the token's; default: true for a new cluster, else unchanged
 tls_dir: tls                      # that CA, relative to this file; `up` creates it. Do not commit it; ca.key stays here
 known_hosts: ~/.ssh/known_hosts   # this value includes ssh's other default files. Unknown hosts are rejected
 # ssh_config: ~/.ssh/config       # your HostName, Port, User, IdentityFile, ProxyJump and so on apply too

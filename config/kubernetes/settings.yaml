@@ -1,9 +1,6 @@
 # The settings of every node in the StatefulSet. config/cluster.example.yaml lists all of them.
 data_dir: /var/lib/p2p/data
 log_dir: /var/lib/p2p/logs
-tls_ca: /run/p2p/secret/ca.pem
-tls_cert: /run/p2p/private/node.pem
-tls_key: /run/p2p/private/node.pem
 populator:
   enabled: false
 work:

@@ -68,14 +68,7 @@ spec:
       containers:
         - name: node
           image: p2p-orchestrator
-          command:
-            - sh
-            - -ec
-            # A node rejects a key that its group can read, which is how Kubernetes mounts one.
-            - |
-              install -m 600 /run/p2p/secret/node.pem /run/p2p/private/node.pem
-              exec python3 -P -m scripts.p2p_orchestrator "$@"
-            - sh
+          command: [python3, -P, -m, scripts.p2p_orchestrator]
           args:
             - --config=/run/p2p/settings/settings.yaml
             - --node-id=$(POD_NAME)
@@ -89,20 +82,15 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: POD_DOMAIN # a node rejects requests for any other name than the one it advertises
               value: p2p-nodes.$(POD_NAMESPACE).svc
-            # These three also serve `kubectl exec … p2pctl`.
-            - name: RINGRIFT_CLUSTER_AUTH_TOKEN
+            - name: RINGRIFT_CLUSTER_AUTH_TOKEN # it also serves `kubectl exec … p2pctl`
               valueFrom: {secretKeyRef: {name: p2p, key: token}}
-            - name: P2P_URL
-              value: https://127.0.0.1:8770
-            - name: P2P_TLS_CA
-              value: /run/p2p/secret/ca.pem
           ports:
             - name: https
               containerPort: 8770
           # /ready needs a token except from loopback. There is no liveness probe, because a restart kills the jobs.
           readinessProbe:
             exec:
-              command: [curl, -fsS, --cacert, /run/p2p/secret/ca.pem, "https://127.0.0.1:8770/ready"]
+              command: [curl, -fsS, "http://127.0.0.1:8770/ready"]
             periodSeconds: 5
             timeoutSeconds: 5
           resources: # the node offers its limits to jobs
@@ -116,21 +104,10 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/p2p}
             - {name: settings, mountPath: /run/p2p/settings}
-            - {name: secret, mountPath: /run/p2p/secret}
-            - {name: private, mountPath: /run/p2p/private}
             - {name: shm, mountPath: /dev/shm}
       volumes:
         - name: settings
           configMap: {name: p2p-settings}
-        - name: secret
-          secret:
-            secretName: p2p
-            defaultMode: 0440
-            items:
-              - {key: ca.pem, path: ca.pem}
-              - {key: node.pem, path: node.pem}
-        - name: private
-          emptyDir: {medium: Memory}
         - name: shm # the default of 64 MB is too small for PyTorch's data loaders
           emptyDir: {medium: Memory}
   volumeClaimTemplates:

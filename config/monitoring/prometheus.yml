@@ -10,11 +10,10 @@ rule_files:
 scrape_configs:
   - job_name: p2p            # the rules query up{job="p2p"}
     metrics_path: /metrics
-    # For nodes with TLS, the default of `p2pctl fleet`, copy the cluster's ca.pem here and uncomment these lines.
-    # scheme: https
-    # tls_config: {ca_file: ca.pem}
-    # With a cluster token, /metrics needs it. A separate file keeps it out of this one and out of process lists.
-    # A node without a token listens on loopback only; in that case remove these three lines.
+    # Copy a node's ca.pem here. A separate file keeps the token out of this one and out of process lists.
+    # A node without a token listens on loopback only; in that case remove these five lines.
+    scheme: https
+    tls_config: {ca_file: ca.pem}
     authorization:
       type: Bearer
       credentials_file: cluster.token

@@ -28,7 +28,7 @@ from coordination.http.endpoint import TOKEN_CA
 DOMAIN = ".p2p.invalid"  # RFC 2606 reserves it, so no real host has such a name
 # These certificates end with their token. Without dates, a machine with a wrong clock can still be told so.
 ALWAYS = issuing.Validity(
-    datetime.datetime(1970, 1, 2, tzinfo=datetime.UTC), datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC)
+    datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC), datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC)
 )
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _LABEL_CHARS = 62

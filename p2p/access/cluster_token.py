@@ -3,11 +3,12 @@
 Until the first rotation, that is the token which the node was started with. From then on an access record (`KIND`,
 `NAME`) says which tokens are valid, by their SHA-256 digests:
 
-    serial     increases with each change, also across a recovery of the cluster
-    current    the token that nodes send
-    pending    new tokens, which are accepted but not sent yet
-    former     pairs of a replaced token and the unix time at which it expires, oldest first
-    former_cas pairs of a replaced token's CA and its endorsement of the next, newest first (`p2p.access.node_tls`)
+    serial       increases with each change, also across a recovery of the cluster
+    current      the token that nodes send
+    pending      new tokens, which are accepted but not sent yet
+    former       pairs of a replaced token and the unix time at which it expires, oldest first
+    nodes_until  the unix time from which no node may use a replaced token; the grace time is for clients
+    former_cas   pairs of a replaced token's CA and its endorsement of the next, newest first (`p2p.access.node_tls`)
 
 `p2p.access.rotation` writes the record, and `p2p.access.token_delivery` gives the nodes the tokens themselves.
 """
@@ -17,9 +18,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
+
+from config.access import JOB_TOKEN_PREFIX, USER_PREFIX
 
 KIND, NAME = "cluster_token", "digests"
 MOST_KNOWN = 20  # a node's token file and a login's CA may be this many rotations behind
@@ -32,14 +36,15 @@ def digest(token: str) -> str:
     return hashlib.sha256(token.encode("utf-8", "surrogateescape")).hexdigest()
 
 
-def why_too_short(token: str | None) -> str:
+def why_unfit(token: str | None) -> str:
     """Why a new cluster cannot have this token, or "". Anyone who connects can test guesses against a certificate."""
-    if token is None or len(token) >= LEAST_CHARS:
+    if token is not None and len(token) < LEAST_CHARS:
+        why = f"the token has {len(token)} characters, and a new cluster needs a random one of at least {LEAST_CHARS}"
+    elif token is not None and token.startswith((USER_PREFIX, JOB_TOKEN_PREFIX)):
+        why = "the token is that of a user or a job, and a new cluster needs its own"
+    else:
         return ""
-    return (
-        f"the token has {len(token)} characters, and a new cluster needs a random one of at least {LEAST_CHARS}. "
-        "Make one, and copy it to every node: (umask 077; openssl rand -hex 32 > config/token)"
-    )
+    return f"{why}. Make one, and copy it to every node: (umask 077; head -c 32 /dev/urandom | base64 > config/token)"
 
 
 class ClusterToken:
@@ -53,7 +58,7 @@ class ClusterToken:
         self.on_change: list[Callable[[], None]] = []
         self.saving = asyncio.Lock()  # held while a new token is stored
 
-    def accepts(self, given: str) -> bool:
+    def accepts(self, given: str, *, from_node: bool = False) -> bool:
         if self.digests is None:
             return self.current is not None and hmac.compare_digest(
                 given.encode("utf-8", "surrogateescape"), self.current.encode()
@@ -61,6 +66,8 @@ class ClusterToken:
         its = digest(given)  # the timing of a comparison of digests reveals nothing about a token
         if its == self.digests["current"] or its in self.digests["pending"]:
             return True
+        if from_node and self.now() >= self.digests.get("nodes_until", math.inf):
+            return False
         return any(its == former and self.now() < until for former, until in self.digests["former"])
 
     def expiry_of(self, given: str) -> float | None:

@@ -3,7 +3,8 @@
 No request fails, because each step waits until every running node has taken the one before it:
 
 1. `prepare`: all nodes store the new token and accept it. The caller then saves it.
-2. `activate`: all nodes send the new token. Only then does the old token's grace time begin.
+2. `activate`: all nodes send the new token. Only then does the old token's grace time begin. That time is for
+   clients: a node that has missed the rotation is rejected, because the others could not verify it.
 
 The caller supplies the token to both, so either can be repeated with the next leader.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from typing import Annotated
 
 from typing_extensions import TypedDict
@@ -65,11 +67,15 @@ class Rotation:
             raise Refused(409, "this token was not prepared, or another rotation has replaced it", field="token")
         if digest(new) != digests["current"]:
             await self._deliver(new, digests)  # a node may have started meanwhile
-            replaced = _replaced(digests, new, self._token.now() + grace_seconds + SWITCH_SECONDS)
-            replaced = {**replaced, "former_cas": self._endorsing(new)}
+            switched_at = self._token.now() + SWITCH_SECONDS
+            replaced = _replaced(digests, new, switched_at + grace_seconds)
+            replaced = {**replaced, "nodes_until": switched_at, "former_cas": self._endorsing(new)}
             digests = await self._write(replaced, digests, *await self._secrets.rewrap(new))
         delivered = await self._deliver(new, digests)
-        digests = await self._write(_replaced(digests, new, self._token.now() + grace_seconds), digests)
+        now = self._token.now()
+        nodes_until = min(digests.get("nodes_until", math.inf), now + IN_FLIGHT_SECONDS)
+        finished = {**_replaced(digests, new, now + grace_seconds), "nodes_until": nodes_until}
+        digests = await self._write(finished, digests)
         log.warning("the cluster token was rotated")
         return {**delivered, "old_valid_until": digests["former"][-1][1]}
 

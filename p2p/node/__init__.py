@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 from config.settings import Settings
 from coordination.events import Event, EventType
-from p2p.access.cluster_token import why_too_short
+from p2p.access.cluster_token import why_unfit
 from p2p.node import certificates, consensus, credentials, daemons, host, lost, reporting, serving, worker
 from p2p.node.feature import NodeFeature
 from p2p.node.lost import ClusterLost
@@ -29,7 +29,7 @@ class Node(NodeParts):
 
     def __init__(self, settings: Settings, features: Sequence[NodeFeature], founding_objection: str = "") -> None:
         super().__init__(settings)
-        self.founding_objection = founding_objection or why_too_short(self.token.current)
+        self.founding_objection = founding_objection or why_unfit(self.token.current)
         self._features = features
 
     async def start(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -42,31 +43,38 @@ def _load(node: NodeParts) -> None:
 async def keep_ca_file(node: NodeParts) -> None:
     """The token's CA changes with each rotation. A trusted node then writes it for its users. An untrusted node gets it
     from the leader, and stops trusting the holders of the old token."""
-
-    def write_later() -> None:
-        node.files.spawn(write_ca(node), "write-ca")
-
-    await write_ca(node)
     if node.settings.untrusted:
-        node.access.subscribe(write_later)
+        # Only new records count. Stored ones would undo an operator's repair of the file.
+        node.access.subscribe(lambda: _write_soon(node, _follow_leader))
     else:
-        node.token.on_change.append(write_later)
+        await write_ca(node)
+        node.token.on_change.append(lambda: _write_soon(node, _write_for_users))
 
 
 async def write_ca(node: NodeParts) -> None:
+    await _write(node, _write_for_users)
+
+
+def _write_soon(node: NodeParts, write: Callable[[NodeParts], None]) -> None:
+    node.files.spawn(_write(node, write), "write-ca")
+
+
+async def _write(node: NodeParts, write: Callable[[NodeParts], None]) -> None:
     async with node.token.saving:  # so that an older CA is never written last
         try:
-            await asyncio.to_thread(_write_ca, node)
+            await asyncio.to_thread(write, node)
         except (OSError, TlsError) as error:
             log.warning("cannot update the file of the cluster's CA: %s", error)
 
 
-def _write_ca(node: NodeParts) -> None:
-    settings = node.settings
-    if settings.serves_tls:
-        _replace(settings.data_dir / CA_FILE, "".join(cluster_ca(settings, node.token).values()))
-    elif (current := node.access.get(*untrusted.CURRENT_CA)) and settings.tls_ca and node.tls:
-        _replace(settings.tls_ca, current["pem"])
+def _write_for_users(node: NodeParts) -> None:
+    if node.settings.serves_tls:
+        _replace(node.settings.data_dir / CA_FILE, "".join(cluster_ca(node.settings, node.token).values()))
+
+
+def _follow_leader(node: NodeParts) -> None:
+    if (current := node.access.get(*untrusted.CURRENT_CA)) and node.settings.tls_ca and node.tls:
+        _replace(node.settings.tls_ca, current["pem"])
         node.tls.refresh()
 
 

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from config.settings import Settings
-from p2p.access.cluster_token import why_too_short
+from p2p.access.cluster_token import LEAST_CHARS
 from p2p.startup import stored_node
 
 
 def short_token_warning(settings: Settings) -> str | None:
     """An existing cluster starts with such a token, because only a running cluster can replace it. Blocks."""
-    token = settings.auth_token.get_secret_value() if settings.auth_token else None
-    if not why_too_short(token) or not stored_node.has_journal(settings.data_dir):
+    token = settings.auth_token
+    if token is None or len(token) >= LEAST_CHARS or not stored_node.has_journal(settings.data_dir):
         return None
     return "this node's token is short enough to be guessed; unless it was replaced, run: p2pctl cluster token rotate"
 

@@ -57,13 +57,12 @@ def wait_for_three_voters(p2pctl):
     wait_until(lambda: len(json.loads(p2pctl("status", "--json"))["voters"]) == 3, every=1)
 
 
-def test_statefulset_starts_a_pool_with_its_service_account_and_tls(plane, p2pctl, checkout, tmp_path):
+def test_statefulset_starts_a_pool_with_its_service_account_and_tls(plane, p2pctl, tmp_path):
     (resources := tmp_path / "resources.yaml").write_text("cpus: 1")
     p2pctl(
         *("nodes", "pools", "add", "kube", "--provider", "kubernetes", "--resources", resources),
         *("--max", 1, "--idle", "1s"),
         *("--option", "namespace=p2p-pool", "--option", "image=python"),
-        *("--node-option", f"certificate={checkout}/config/tls/pool.pem"),
     )
     job = ["--label", "pool=kube", "--", "sh", "-c", "echo $P2P_NODE_ID"]
     assert p2pctl("submit", "--wait", "--within", "2m", *job).startswith("kube-")

@@ -7,7 +7,6 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.support.platforms.builds import PREVIOUS_RELEASE, TOO_OLD_RELEASE, unpack
-from tests.support.sources.documents import Page
 
 SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
 PROGRAM = """
@@ -79,7 +78,7 @@ def test_older_release_is_stopped_for_its_upgrade_and_then_switched_to_tls(tmp_p
         )
         doctor = " ".join(laptop.run("p2pctl cluster doctor || true").split())
         assert all(words in doctor for words in ("set `tls: true` in config/hosts.yaml", *SWITCH.split(" && "))), doctor
-        laptop.write({"config/hosts.yaml": Page("docs/operating/tls.md").take("yaml")[0] + inventory})
+        laptop.write({"config/hosts.yaml": "tls: true\n" + inventory})
         assert "warning: the cluster does not use TLS" not in laptop.run(SWITCH)
         assert "TLS" not in laptop.run("p2pctl fleet status")
         assert "not use TLS" not in laptop.run("p2pctl cluster doctor || true")

@@ -14,7 +14,7 @@ from tests.support.nodes import NodeProcess, wait_until
 def untrusted_node(
     via: NodeProcess, folder: Path, name: str = "rented", *, flags: Sequence[str] = (), **settings: Any
 ) -> NodeProcess:
-    """An invited node of the cluster of `via`, which needs TLS and a token (`tests.support.secured.secured_node`).
+    """An invited node of the cluster of `via`, which needs a token.
 
     It is not started yet. Its `token` is the credential, with which `as_worker` sends requests to other nodes. It has
     no certificate, and its own port speaks plain HTTP.
@@ -33,7 +33,7 @@ def invited(via: NodeProcess, name: str) -> str:
 
 
 def rented(via: NodeProcess, folder: Path, pool: str = "far") -> tuple[str, str]:
-    """Adds an untrusted pool, which needs no TLS, and joins as its first machine. Returns the name and the credential.
+    """Adds an untrusted pool, and joins as its first machine. Returns the name and the credential.
 
     A job with the label ``site=POOL`` makes the pool rent the machine. It runs `true`, and stays in the queue.
     """
@@ -61,7 +61,9 @@ def node_with(
     file.parent.mkdir(parents=True, exist_ok=True)
     file.touch(mode=0o600)
     file.write_text(credential)
-    settings |= {"auth_token_file": str(file), "tls_ca": via.settings.get("tls_ca")}
+    ca = file.with_name("ca.pem")
+    ca.write_text(via.request("GET", "/ca.pem")[1])
+    settings |= {"auth_token_file": str(file), "tls_ca": str(ca)}
     node = NodeProcess(folder, ["--no-populate", "--peers", via.address, *flags], settings, node_id=name)
     node.token = credential
     return node

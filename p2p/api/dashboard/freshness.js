@@ -109,7 +109,13 @@ function others(fits = () => true) {
     .filter(([name, node]) => name !== state.peer?.node_id && /^[\w.:[\]-]+:\d+$/.test(node.address ?? "") && node.state !== "left" && fits(node, name))
     .sort((a, b) => (rank[a[1].state] ?? 2) - (rank[b[1].state] ?? 2))
     .slice(0, 6)
-    .map(([name, node]) => [name, `${location.protocol}//${node.address}/dashboard${location.hash}`]);
+    .map(([name, node]) => [name, `${protocolOf(node.address)}//${node.address}/dashboard${location.hash}`]);
+}
+
+/** A node accepts plain HTTP from its own machine, which says nothing about the nodes on other machines. */
+function protocolOf(address) {
+  const isLocal = (host) => /^(localhost|127\.|\[::1\])/.test(host);
+  return isLocal(location.host) && !isLocal(address) ? "https:" : location.protocol;
 }
 
 function banner(notice) {

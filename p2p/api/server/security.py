@@ -119,16 +119,19 @@ class Gate:
         raise _unauthorized(f"this needs {_credential(needed)}: Authorization: Bearer …")
 
     def while_allowed(self, request: web.Request, caller: Caller, needed: Permission) -> AbstractContextManager[None]:
-        """A context that closes the connection of a user's read if the token expires, is revoked or loses the role,
+        """A context that closes the connection of a read or a link if the token expires, is revoked or loses the role,
         and that of any request of an untrusted node if its credential ends."""
         if caller.via == "worker" and request.transport is not None and has_workers_credential(request):
             credential = bearer_token(request) or ""
             return self.open_reads.watching(request.transport, lambda: self._workers.find(credential)[1])
-        if caller.via not in ("token", "job") or request.method not in SAFE_METHODS or request.transport is None:
+        if request.method not in SAFE_METHODS or request.transport is None:
             return _UNWATCHED
         given = bearer_token(request) or ""
-        if self._token.accepts(given):
-            return _UNWATCHED  # a forwarded request, which the first node watches
+        if self._token.accepts(given):  # also a link, and a forwarded request, whose user the first node watches
+            from_node = is_between_nodes(request)
+            return self.open_reads.watching(request.transport, lambda: self._token.accepts(given, from_node=from_node))
+        if caller.via not in ("token", "job"):
+            return _UNWATCHED
 
         def is_allowed() -> bool:
             if caller.via == "job":
@@ -141,7 +144,7 @@ class Gate:
 
     async def _authenticate(self, request: web.Request, given: str) -> Caller:
         """Returns the holder of a token. Raises Problem (503, or 401, which is delayed after repeated failures)."""
-        if self._token.accepts(given):
+        if self._token.accepts(given, from_node=is_between_nodes(request)):
             return _unrestricted(request, "cluster")
         if self._is_untrusted:
             raise _not_served_here(given)
@@ -199,7 +202,7 @@ class Gate:
     def _with_former_token(self, request: web.Request, expired_at: float) -> Caller:
         """An expired cluster token only lets a node with a certificate of the cluster's own CA request the new one.
         Raises Problem (401)."""
-        if not request.path.startswith(PEER_PATHS):
+        if not is_between_nodes(request):
             when = f" at {clock(expired_at)}" if expired_at else ""
             raise _unauthorized(f"the cluster token was rotated, and this one expired{when}; use the new token")
         if self._own_ca and request.path == FETCH_PATH:

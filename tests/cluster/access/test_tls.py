@@ -31,14 +31,13 @@ class Made:
     def __init__(self, folder: Path) -> None:
         needs("openssl")
         with Page("docs/operating/tls.md") as page:
-            make, self.login, self.use = page.take("bash")
-            fleet, settings = map(yaml.safe_load, page.take("yaml"))
-        assert fleet == {"tls": True}  # tests/cluster/deploy/test_fleet.py covers the rest
+            self.login, self.curl, make = page.take("bash")
+            networks, settings = map(yaml.safe_load, page.take("yaml"))
         self.token_file = folder / "token"
         self.token_file.write_text(TOKEN)
         self.token_file.chmod(0o600)
         flags = ["--no-populate", "--auth-token-file", str(self.token_file), "--host", "127.0.0.1"]
-        self.node = NodeProcess(folder / "gpu-01", flags, settings, node_id="gpu-01")
+        self.node = NodeProcess(folder / "gpu-01", flags, settings | networks, node_id="gpu-01")
         self.node.folder.mkdir()
         run(make, self.node.folder)
         self.files = self.node.folder / "tls"
@@ -75,8 +74,8 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 def test_clients_connect_as_described_in_the_guide(made: Made, theirs: Authority) -> None:
-    ready, _, shown = run(made.use.replace("127.0.0.1:8770", made.node.address), made.node.folder).partition("}")
-    assert '"ready":true' in ready.replace(" ", "") and "gpu-01" in shown
+    script = made.curl.replace("127.0.0.1:8770", made.node.address).replace("config/token", str(made.token_file))
+    assert '"ready":true' in run(script, made.node.folder).replace(" ", "")
     wrong = p2pctl("status", via=made.node, patience=0.1, P2P_TLS_CA=str(theirs.ca))
     assert wrong.code == UNREACHABLE and "certificate verify failed" in wrong.err
     known = {"P2P_TLS_CA": str(made.files / "ca.pem"), "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": str(made.token_file)}
@@ -91,7 +90,7 @@ def test_clients_connect_as_described_in_the_guide(made: Made, theirs: Authority
     assert told.returncode == 0 and told.stdout.strip().isdigit(), told.stderr
 
 
-def test_login_as_described_in_the_guide(made: Made) -> None:
+def test_cluster_token_alone_logs_in_although_the_cluster_has_its_own_ca(made: Made) -> None:
     script = made.login.replace("127.0.0.1:8770", made.node.address).replace("config/token", str(made.token_file))
     shown = run(script, made.node.folder)
     assert "logged in as admin" in shown and "gpu-01" in shown
@@ -110,7 +109,7 @@ def test_job_gets_the_url_and_ca_of_its_node(made: Made) -> None:
 
 def test_peer_endpoints_need_a_certificate_and_the_token(made: Made) -> None:
     another = made.files / "gpu-02.pem", made.files / "gpu-02.key"
-    for path in ("/peer/hello", "/peer/alerts", "/peer/links"):
+    for path in ("/peer/alerts", "/peer/access"):
         assert made.visitor(*another).request("GET", path)[0] in (200, 503)
         assert made.visitor(*another, token=None).request("GET", path)[0] == 401
         status, told = made.visitor().request("GET", path)
@@ -129,16 +128,14 @@ def test_client_certificate_of_another_ca_fails_the_handshake(made: Made, theirs
     wait_until(told)  # a node logs at most one rejection every ten seconds
 
 
-def test_plain_http_gets_an_explanation(made: Made) -> None:
-    status, headers, told = made.visitor(tls=False).exchange("POST", "/jobs", {"command": ["true"]})
-    assert (status, told["detail"]) == (400, "this port speaks TLS: ask for https://")
-    assert headers["content-type"] == "application/problem+json"
+def test_port_also_serves_plain_http_to_its_own_machine(made: Made) -> None:
+    assert made.visitor(tls=False).request("POST", "/jobs", {"command": ["true"]})[0] == 201
     with socket.create_connection(("127.0.0.1", made.node.port), timeout=HUNG) as connection:
-        connection.sendall(b"\x00rubbish")
-        assert connection.makefile("rb").read().startswith(b"HTTP/1.1 400 ")
+        connection.sendall(b"\x00rubbish\r\n\r\n")
+        assert b" 400 " in connection.makefile("rb").readline()
 
 
-def test_nodes_of_another_ca_or_without_tls_are_rejected_and_log_why(
+def test_nodes_of_another_ca_or_with_only_the_token_are_rejected_and_log_why(
     made: Made, theirs: Authority, tmp_path: Path
 ) -> None:
     shared = [
@@ -150,13 +147,12 @@ def test_nodes_of_another_ca_or_without_tls_are_rejected_and_log_why(
     try:
         foreign.start(wait=False)
         plain.start(wait=False)
-        why = r"its certificate is refused: it is not of the CA that this node trusts"
-        wait_until(lambda: re.search(rf"{made.node.address} [^(]*cannot be reached \({why}\)", foreign.log_text))
-        wait_until(lambda: "this port speaks TLS" in plain.log_text)
+        why = r"its certificate is refused: it has another token or CA than this node"
+        wait_until(lambda: re.search(rf"{made.node.address} [^(]*cannot be reached \({why}", foreign.log_text))
+        wait_until(lambda: "n8 cannot join: it has no certificate" in str(made.node.request("GET", "/alerts")))
         # Python's TLS client disconnects, sometimes after sending an alert.
         refusal = r"127.0.0.1(: it does not accept| broke off the handshake: .* not trust) this node's certificate"
         wait_until(lambda: re.search(refusal, made.node.log_text))
-        wait_until(lambda: "refused 127.0.0.1: it does not speak TLS" in made.node.log_text)
         assert set(made.node.status()["peers"]) == {"gpu-01"}
         assert "Traceback" not in foreign.log_text + plain.log_text
     finally:

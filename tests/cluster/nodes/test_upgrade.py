@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 
 from coordination.http.endpoint import tls_context
-from coordination.releases import too_old
+from coordination.releases import IN_CLEAR, too_old
 from tests.support.certificates import Authority
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, queue_of, wait_until
 from tests.support.platforms.builds import PREVIOUS_RELEASE, TOO_OLD_RELEASE, node_prefix
@@ -74,6 +74,31 @@ def test_learning_fleet_of_the_previous_release_is_upgraded_node_by_node(tmp_pat
         wait_until(lambda: model_of(first) == Counter(games_of(first)), every=0.5)
         assert {job["state"] for job in queue_of(first).values()}.isdisjoint({"failed"})
         cluster.wait_equal()
+
+
+def test_cluster_in_clear_is_told_to_restart_together_and_its_jobs_keep_running(tmp_path: Path) -> None:
+    (token_file := tmp_path / "token").touch(mode=0o600)
+    token_file.write_text(short := "passwordpassword")  # only a new cluster needs a longer one
+    flags = ["--no-populate", "--host", "127.0.0.1", "--auth-token-file", str(token_file)]
+    with ClusterProcesses(tmp_path, 3, flags=flags) as cluster:
+        for node in cluster.all:
+            node.prefix, node.token = node_prefix(PREVIOUS_RELEASE, tmp_path / "release"), short
+        early, *others = cluster.start(voters=3).all
+        jobs = [start_waiting_job(node, tmp_path / "gate", lost_after_seconds=3_600) for node in cluster.all]
+
+        early.kill(signal.SIGTERM)
+        early.prefix = []
+        early.start(wait=False)
+        wait_until(lambda: IN_CLEAR in (early.status().get("not_ready") or ""))
+        assert IN_CLEAR in early.log_text and "p2pctl cluster token rotate" in early.log_text
+
+        for node in others:
+            node.kill(signal.SIGTERM)
+            node.prefix = []
+        cluster.start(*(node.node_id for node in others), voters=3)
+        (tmp_path / "gate").touch()
+        records = [early.wait_for(job, "completed", "failed") for job in jobs]
+        assert [(record["result"], record["attempt"]) for record in records] == [(7, 1)] * 3
 
 
 def test_older_node_is_rejected_with_the_upgrade_step_after_which_its_cluster_continues(tmp_path: Path) -> None:

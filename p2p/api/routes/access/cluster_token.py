@@ -7,9 +7,10 @@ from typing import Annotated
 from aiohttp import web
 from pydantic import Field
 
+from config.access import JOB_TOKEN_PREFIX, USER_PREFIX, WORKER_PREFIX, is_cluster_token
 from coordination.errors import InvalidInput
 from coordination.jobs.field_types import Number, StrictModel
-from p2p.access import token_delivery, untrusted, users
+from p2p.access import token_delivery
 from p2p.access.rotation import ActivatedToken, PreparedToken, Rotation
 from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
@@ -24,7 +25,8 @@ routes = Routes()
 
 LONGEST_GRACE_SECONDS = 30 * 86_400
 EXAMPLE = {"token": "replace-this-with-64-random-hex-digits"}
-PREFIX = {"token": f"it does not start with {users.PREFIX} or {untrusted.PREFIX}"}
+OTHER_PREFIXES = f"{USER_PREFIX}, {JOB_TOKEN_PREFIX} or {WORKER_PREFIX}"
+PREFIX = {"token": f"it does not start with {OTHER_PREFIXES}"}
 
 
 class NewClusterToken(StrictModel):
@@ -50,10 +52,8 @@ class TokenDelivery(NewClusterToken):
 @operation("prepareClusterToken", body=NewClusterToken, example=EXAMPLE, problems=(409,), beyond=PREFIX)
 async def prepare(request: web.Request, body: NewClusterToken) -> Json[PreparedToken]:
     """Makes every running node accept a new cluster token in addition to the current one. Idempotent."""
-    if body.token.startswith(users.PREFIX):
-        raise InvalidInput("token", f"must not start with {users.PREFIX}, which marks the tokens of users")
-    if body.token.startswith(untrusted.PREFIX):
-        raise InvalidInput("token", f"must not start with {untrusted.PREFIX}, which marks a worker's credential")
+    if not is_cluster_token(body.token):
+        raise InvalidInput("token", f"must not start with {OTHER_PREFIXES}, which mark other credentials")
     return answer(request, await _rotation(request).prepare(body.token))
 
 
@@ -83,9 +83,12 @@ async def fetch(request: web.Request) -> web.Response:
     check_query(request)
     node_context, certificate, node = context(request), certificate_of(request), request.headers.get(ASKER, "")
     token, access = node_context.token, node_context.access
-    if not certificate or not token_delivery.may_fetch(node, certificate, access.all(lock_out.KIND)):
+    is_proof = node_context.settings.tls_cert is not None  # an old token can issue a certificate of its own CA
+    if not is_proof or not certificate or not token_delivery.may_fetch(node, certificate, access.all(lock_out.KIND)):
         node_context.cluster.refused.note(node, NEEDS_NEW)
-        raise ProblemError(403, "this needs a certificate that no removed node has", field="(connection)")
+        raise ProblemError(
+            403, "this needs a certificate of the cluster's own CA that no removed node has", field="(connection)"
+        )
     if token.digests is None or token.is_outdated:
         raise ProblemError(503, "this node has no newer token")
     return answer(request, {"token": token.current, "access": access.copy._asdict()})

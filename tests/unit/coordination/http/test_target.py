@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
-import warnings
 
 import pytest
 
@@ -13,9 +11,8 @@ from config.access import SettingsError
 from coordination import live
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable
 from coordination.http import target
-from coordination.http.target import LOCAL_URL, Target, UnencryptedTokenWarning, resolve
+from coordination.http.target import LOCAL_URL, Target, resolve
 from p2p import Client
-from p2p.api.server.tls_listener import ANSWER as TLS_NODE
 from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.main import main
 from tests.support.certificates import Authority
@@ -24,6 +21,7 @@ from tests.support.servers.recorder import recording
 
 A, B, C = (f"https://127.0.0.1:{port}" for port in (1, 2, 3))
 TOKEN, CLUSTER_TOKEN = "a-secret-token", "RINGRIFT_CLUSTER_AUTH_TOKEN"
+PERSONAL = "p2p_a-personal-token"
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +33,6 @@ def ca(tmp_path_factory):
 def fresh_process(monkeypatch):
     for name in [name for name in os.environ if name.startswith(("P2P_", "RINGRIFT_"))]:
         monkeypatch.delenv(name)
-    monkeypatch.setattr(target, "_warned", threading.Lock())
 
 
 @pytest.fixture
@@ -87,9 +84,9 @@ def test_named_context_rejects_a_url_outside_it():
 
 @pytest.mark.parametrize("with_ca", [True, False])
 def test_stored_token_goes_to_an_advertised_address_only_if_the_ca_verifies_it(ca, monkeypatch, with_ca):
-    contexts.save("lab", [A if with_ca else "http://127.0.0.1:1"], TOKEN, ca.read_text() if with_ca else None)
-    assert resolve().at("127.0.0.1:1").token == TOKEN
-    assert resolve().at("127.0.0.1:2").token == (TOKEN if with_ca else None)
+    contexts.save("lab", [A if with_ca else "http://127.0.0.1:1"], PERSONAL, ca.read_text() if with_ca else None)
+    assert resolve().at("127.0.0.1:1").token == PERSONAL
+    assert resolve().at("127.0.0.1:2").token == (PERSONAL if with_ca else None)
     client = CliClient(resolve())
     nodes = {port: {"state": "alive", "address": f"127.0.0.1:{port}"} for port in (1, 2)}
     monkeypatch.setattr(client, "get", lambda path: {"nodes": nodes})
@@ -125,66 +122,39 @@ CLIENTS = {
 }
 
 
-@pytest.mark.parametrize("knows_ca", [True, False], ids=["with a CA", "without a CA"])
+@pytest.mark.parametrize("scheme", ["", "http://"], ids=["address", "http URL"])
 @pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_address_of_a_tls_node_is_never_sent_the_token_in_clear(ca, monkeypatch, client, knows_ca):
-    with recording(TLS_NODE) as node:
-        monkeypatch.setenv("P2P_URL", node.address)
+def test_cluster_token_means_tls_with_another_machine(monkeypatch, remote, client, scheme):
+    with recording() as server:
+        monkeypatch.setenv("P2P_URL", scheme + server.address)
         monkeypatch.setenv(CLUSTER_TOKEN, TOKEN)
-        monkeypatch.setenv("P2P_TLS_CA", str(ca) if knows_ca else "")
         client()
-    assert node.received and not node.saw(TOKEN)
-    assert {data[:1] for data in node.received} == {b"\x16" if knows_ca else b"G"}  # a TLS handshake, or a GET
+    assert {data[:1] for data in server.received} == {b"\x16"}  # the start of a TLS handshake
+    assert not server.saw(TOKEN)
 
 
-def test_http_url_of_a_remote_tls_node_is_not_sent_the_token(remote):
-    with recording(TLS_NODE) as node, pytest.raises(CoordinationError, match=r"speaks TLS.*p2pctl login"):
-        Client(f"http://{node.address}", token=TOKEN).connection.get("/status")
-    assert not node.saw(TOKEN)
-
-
-@pytest.mark.parametrize("source", ["P2P_TLS_CA", "the context 'lab'"])
-def test_http_url_of_another_machine_is_an_error_if_a_ca_is_known(ca, monkeypatch, remote, capsys, source):
-    with recording() as node:
+@pytest.mark.parametrize("source", ["P2P_TLS_CA", "context"])
+def test_ca_means_tls_with_another_machine(ca, monkeypatch, remote, source):
+    with recording() as server:
         if source == "P2P_TLS_CA":
             monkeypatch.setenv(source, str(ca))
         else:
-            contexts.save("lab", [f"https://{node.address}"], TOKEN, ca.read_text())
-        assert main(["--url", f"http://{node.address}", "status"]) == 2
-    assert f"although {source} has a CA; use https://{node.address}" in capsys.readouterr().err
-    assert not node.received
+            contexts.save("lab", [f"https://{server.address}"], PERSONAL, ca.read_text())
+        assert main(["--url", f"http://{server.address}", "status"]) == 3
+    assert {data[:1] for data in server.received} == {b"\x16"}
 
 
-def test_unencrypted_token_to_another_machine_warns_once(remote):
-    with recording() as node, pytest.warns(UnencryptedTokenWarning, match="unencrypted") as caught:
-        for _ in range(2):
-            Client(f"http://{node.address}", token=TOKEN).connection.get("/status")
-    assert len(caught) == 1 and node.saw(TOKEN)
+def test_personal_token_without_a_ca_is_not_sent_to_another_machine(remote):
+    with recording() as server, pytest.raises(CoordinationError, match=r"was not sent.*login line"):
+        Client(f"http://{server.address}", token=PERSONAL).connection.get("/status")
+    assert not server.saw(PERSONAL)
 
 
-def test_warning_that_is_an_error_stops_every_request(remote):
-    with recording() as node, warnings.catch_warnings(action="error"):
-        for _ in range(2):
-            with pytest.raises(UnencryptedTokenWarning):
-                Client(f"http://{node.address}", token=TOKEN).connection.get("/status")
-    assert not node.saw(TOKEN)
-
-
-@pytest.mark.parametrize("words", [["jobs"], ["cluster", "doctor"], ["cluster", "top", "--once"]], ids=" ".join)
-def test_p2pctl_warns_once_on_stderr(monkeypatch, remote, capsys, words):
-    monkeypatch.setenv(CLUSTER_TOKEN, TOKEN)
-    with recording() as node:
-        main(["--url", f"http://{node.address}", *words])
-    assert capsys.readouterr().err.count("p2pctl: warning: the token is sent unencrypted") == 1
-
-
-def test_no_warning_or_extra_request_on_this_machine_or_between_nodes(monkeypatch):
-    with recording() as node, warnings.catch_warnings(action="error"):
-        Client(f"http://{node.address}", token=TOKEN).connection.get("/status")
-        monkeypatch.setattr(target, "is_this_machine", lambda host: False)
-        live.HttpBackend(f"http://{node.address}", TOKEN)._connection.get("/status")
-        Client(f"http://{node.address}").connection.get("/status")
-    assert len(node.received) == 3
+@pytest.mark.parametrize("token", [TOKEN, PERSONAL])
+def test_http_url_of_this_machine_gets_the_token_in_one_request(token):
+    with recording() as server:
+        Client(f"http://{server.address}", token=token).connection.get("/status")
+    assert len(server.received) == 1 and server.saw(token)
 
 
 def test_error_for_an_unreachable_cluster_names_its_context(capsys):

@@ -36,10 +36,10 @@ def theirs(tmp_path: Path) -> Authority:
 
 def test_nodes_of_one_ca_trust_each_other_regardless_of_name(ours: Authority) -> None:
     first, other = Tls(*ours.issue("n1"), ours.ca), Tls(*ours.issue("n2"), ours.ca)
-    told = _shake_hands(first.server.newest, other.client.newest)
+    told = _shake_hands(first.server, other.client)
     assert told["subject"] == ((("commonName", "n1"),),)
-    assert other.server.newest.verify_mode is ssl.CERT_OPTIONAL
-    assert other.client.newest.verify_mode is ssl.CERT_REQUIRED
+    assert other.server.verify_mode is ssl.CERT_OPTIONAL
+    assert other.client.verify_mode is ssl.CERT_REQUIRED
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_certificate_that_peers_would_reject_is_rejected_at_startup(
 
 
 def test_certificate_of_another_ca_is_rejected(ours: Authority, theirs: Authority) -> None:
-    with pytest.raises(TlsError, match=r"n1\.pem would be refused .*: it is not of the CA"):
+    with pytest.raises(TlsError, match=r"n1\.pem would be refused .*: it has another token or CA"):
         Tls(*theirs.issue("n1"), ours.ca)
 
 
@@ -102,18 +102,18 @@ def test_a_renewed_certificate_is_used_by_the_next_connection(ours: Authority) -
     assert tls.expires_at > before + 100 * 86_400
     bio = [ssl.MemoryBIO() for _ in range(4)]
     assert isinstance(tls.server.wrap_bio(bio[0], bio[1], server_side=True), ssl.SSLObject)
-    told = _shake_hands(tls.server.newest, other.client.newest)
+    told = _shake_hands(tls.server, other.client)
     assert ssl.cert_time_to_seconds(told["notAfter"]) == tls.expires_at
 
 
 def test_bad_renewal_is_reported_once_and_changes_nothing(ours: Authority, theirs: Authority) -> None:
     tls = Tls(*ours.issue("n1"), ours.ca)
-    before = tls.server.newest
+    before = tls.server
     theirs.issue("n1", into=ours.folder)
     with pytest.raises(TlsError, match="would be refused"):
         tls.refresh()
     assert not tls.refresh()
-    assert tls.server.newest is before
+    assert tls.server is before
 
 
 def test_removed_ca_is_not_trusted_after_a_refresh(ours: Authority, theirs: Authority) -> None:
@@ -121,10 +121,10 @@ def test_removed_ca_is_not_trusted_after_a_refresh(ours: Authority, theirs: Auth
     ca = ours.folder / "both.pem"
     ca.write_bytes(ours.ca.read_bytes() + theirs.ca.read_bytes())
     tls, old = Tls(cert, key, ca), Tls(*theirs.issue("n2", into=ours.folder), ca)
-    _shake_hands(tls.server.newest, old.client.newest)
-    _shake_hands(old.server.newest, tls.client.newest)
+    _shake_hands(tls.server, old.client)
+    _shake_hands(old.server, tls.client)
     ca.write_bytes(ours.ca.read_bytes())
     assert tls.refresh()
     with pytest.raises(ssl.SSLCertVerificationError) as error:
-        _shake_hands(old.server.newest, tls.client.newest)
-    assert describe_error(error.value) == "its certificate is refused: it is not of the CA that this node trusts"
+        _shake_hands(old.server, tls.client)
+    assert describe_error(error.value) == "its certificate is refused: it has another token or CA that this node trusts"

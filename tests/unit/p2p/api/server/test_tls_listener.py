@@ -12,21 +12,28 @@ from p2p.api.server import listener, tls_listener
 from tests.support.patience import HUNG
 
 
+class Greeting(asyncio.Protocol):
+    def connection_made(self, transport):
+        self.transport = transport
+
+    def data_received(self, data):
+        self.transport.write(b"hello")
+        self.transport.close()
+
+
 async def test_oldest_incomplete_handshake_is_closed_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_listener, "MAX_HANDSHAKES", 2)
     said: list[str] = []
     port = socket.create_server(("127.0.0.1", 0))
     trust = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    door = tls_listener.TlsListener(
-        port, asyncio.Protocol, trust, log_refusal=lambda _, sentence: said.append(sentence)
-    )
+    door = tls_listener.TlsListener(port, Greeting, trust, log_refusal=lambda _, sentence: said.append(sentence))
     door.open()
     callers = [await asyncio.open_connection(*port.getsockname()) for _ in range(3)]
     (oldest, _), _, (newest, speak) = callers
     try:
         async with asyncio.timeout(HUNG):
             speak.write(b"GET")
-            assert (await newest.read()).startswith(b"HTTP/1.1 400 ")
+            assert await newest.read() == b"hello"
             assert await oldest.read() == b""
     finally:
         for _, writer in callers:
