@@ -1,6 +1,6 @@
 """Measures how long writes are unavailable after the leader dies.
 
-Three local nodes use the default settings. The leader receives SIGKILL or SIGTERM, and a job is immediately submitted
+Three local nodes have a token, and so TLS. The leader receives SIGKILL or SIGTERM, and a job is immediately submitted
 to a survivor. The time until the 201 response includes the election, the new leader's start-up and replication. The
 dead node is restarted, and the next round starts once it is a healthy voter.
 
@@ -41,7 +41,7 @@ def main() -> None:
     flags.add_argument("--kills", type=int, default=100)
     flags.add_argument("--stops", type=int, default=20)
     told = flags.parse_args()
-    with voters(3, settings={}) as cluster:
+    with voters(3, settings={}, tls=True) as cluster:
         kills = [gap(cluster, signal.SIGKILL, f"kill-{n}") for n in range(told.kills)]
         stops = [gap(cluster, signal.SIGTERM, f"stop-{n}") for n in range(told.stops)]
     figures: dict[str, float | int] = {}

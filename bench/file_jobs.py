@@ -3,9 +3,10 @@
 An array runs a script from an uploaded folder. Each job prints a line and writes 2 kB to a declared output. A second
 array runs ``true`` without files. The array ``lone`` has files and runs one job at a time, so that they share no work.
 The CPU time is that of the nodes and their runners, without the jobs and the client.
-With commits, their builds take turns with this one.
+With commits, their builds take turns with this one. With --tls, so does this build with a token, which implies TLS.
 
-Usage: python -m bench.file_jobs [--jobs N] [--rounds N] [--only files|plain|lone] [--cordon-leader] [COMMIT ...]
+Usage: python -m bench.file_jobs [--jobs N] [--rounds N] [--only files|plain|lone] [--cordon-leader] [--tls]
+                                 [COMMIT ...]
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import argparse
 import compileall
 import os
+import secrets
 import subprocess
 import sys
 import time
@@ -39,6 +41,7 @@ JOBS = 600
 WARM_UP_JOBS = 48
 SETTLE_SECONDS = 2.0  # logs and reports follow the last result
 THIS_BUILD = "this build"
+WITH_TLS = "this build with TLS"
 
 
 class Cost(NamedTuple):
@@ -56,11 +59,13 @@ class Cost(NamedTuple):
 
 
 @contextmanager
-def three_nodes(tree: Path = ROOT, prefix: Sequence[str] = ()) -> Iterator[ClusterProcesses]:
+def three_nodes(tree: Path = ROOT, prefix: Sequence[str] = (), *, tls: bool = False) -> Iterator[ClusterProcesses]:
     """Three voters with default settings, which run the checkout `tree`. See `NodeProcess` for `prefix`."""
     for package in PACKAGES:
         compileall.compile_dir(tree / package, quiet=2)
     with ClusterProcesses(new_folder(), 3, flags=["--no-populate"], settings={}) as cluster:
+        if tls:
+            cluster.use_token(secrets.token_hex(32))
         for node in cluster.all:
             node.program = tree / "scripts/p2p_orchestrator.py"
             node.prefix = list(prefix)
@@ -78,6 +83,8 @@ def run_array(cluster: ClusterProcesses, kind: str, jobs: int) -> None:
     indexes = f"1-{jobs}%1" if kind == "lone" else f"1-{jobs}"
     command = [*client, "submit", "--wait", "--cpus", "0.25", "--array", indexes, *ARRAYS[kind]]
     environment = client_environment() | {"GIT_CEILING_DIRECTORIES": str(cluster.folder)}
+    if cluster.token:
+        environment["RINGRIFT_CLUSTER_AUTH_TOKEN"] = cluster.token
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         raise SystemExit(f"the array did not complete:\n{done.stdout}{done.stderr}")
@@ -123,9 +130,11 @@ def measure(cluster: ClusterProcesses, kind: str, jobs: int = JOBS) -> Cost:
     )
 
 
-def one_round(tree: Path, kinds: Sequence[str], jobs: int, *, cordons_leader: bool = False) -> dict[str, Cost]:
+def one_round(
+    tree: Path, kinds: Sequence[str], jobs: int, *, cordons_leader: bool = False, tls: bool = False
+) -> dict[str, Cost]:
     costs = {}
-    with three_nodes(tree) as cluster:
+    with three_nodes(tree, tls=tls) as cluster:
         if cordons_leader:
             leader = cluster.leader()
             status, response = leader.request("POST", f"/nodes/{leader.node_id}/cordon")
@@ -143,15 +152,16 @@ def main() -> None:
     flags.add_argument("--rounds", type=int, default=1, help="turns of each build; the figures are medians")
     flags.add_argument("--only", choices=ARRAYS, help="the one array to run")
     flags.add_argument("--cordon-leader", action="store_true", help="run no jobs on the leader, to show its own cost")
+    flags.add_argument("--tls", action="store_true", help="also run this build with a token")
     options = flags.parse_args()
     kinds = [options.only] if options.only else ["plain", "files"]
     trees = {commit: new_folder() for commit in options.commits}
     if missing := [commit for commit, tree in trees.items() if not unpacked(commit, tree)]:
         flags.error(f"this clone does not have {', '.join(missing)}")
-    trees[THIS_BUILD] = ROOT
+    trees |= dict.fromkeys([THIS_BUILD, WITH_TLS] if options.tls else [THIS_BUILD], ROOT)
     rounds = [
         {
-            build: one_round(tree, kinds, options.jobs, cordons_leader=options.cordon_leader)
+            build: one_round(tree, kinds, options.jobs, cordons_leader=options.cordon_leader, tls=build == WITH_TLS)
             for build, tree in trees.items()
         }
         for _ in range(options.rounds)

@@ -6,6 +6,7 @@ import pytest
 
 from tests.lab import packages
 from tests.lab.lab import Lab
+from tests.lab.spec import Spec
 from tests.support.platforms.builds import PREVIOUS_RELEASE, TOO_OLD_RELEASE, unpack
 
 SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
@@ -48,7 +49,7 @@ def test_previous_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_c
 
 
 @pytest.mark.campaign("hosts")
-def test_older_release_is_stopped_for_its_upgrade_and_then_switched_to_tls(tmp_path):
+def test_older_release_is_stopped_for_its_upgrade_and_then_given_its_own_ca(tmp_path):
     source = unpack(TOO_OLD_RELEASE, tmp_path / "source")
     with Lab(preinstalled=True) as lab:
         laptop, wheel, host = lab.laptop, packages.build_wheel(tmp_path, source), next(iter(lab.hosts.values()))
@@ -66,22 +67,44 @@ def test_older_release_is_stopped_for_its_upgrade_and_then_switched_to_tls(tmp_p
         laptop.write({"config/hosts.yaml": inventory})
         refused = laptop.run("p2pctl fleet upgrade 2>&1 && echo upgraded || true")
         assert "is older than" in refused and "p2pctl fleet down" in refused and "upgraded" not in refused
-        assert "set `tls: true`" in laptop.run("p2pctl fleet down --drain && p2pctl fleet up")
+        laptop.run("p2pctl fleet down --drain && p2pctl fleet up")
         assert laptop.run(f"p2pctl fetch {finished} result >&2; cat result/out") == "uploaded\n"
 
         host.run("mkfifo started gate")
         submit = f"p2pctl submit --node {host.name} --max-attempts 1"
         running = laptop.run(f"cd /; {submit} -- sh -c 'echo > ~/started; cat ~/gate'").strip()
         host.run("cat started")
-        assert (
-            "set `tls: true` in config/hosts.yaml" in (status := laptop.run("p2pctl fleet status")) and SWITCH in status
-        )
-        doctor = " ".join(laptop.run("p2pctl cluster doctor || true").split())
-        assert all(words in doctor for words in ("set `tls: true` in config/hosts.yaml", *SWITCH.split(" && "))), doctor
         laptop.write({"config/hosts.yaml": "tls: true\n" + inventory})
-        assert "warning: the cluster does not use TLS" not in laptop.run(SWITCH)
-        assert "TLS" not in laptop.run("p2pctl fleet status")
-        assert "not use TLS" not in laptop.run("p2pctl cluster doctor || true")
+        laptop.run(SWITCH)
         host.run("echo survived > gate")
         assert laptop.run(f"p2pctl wait {running} >&2; p2pctl logs {running}") == "survived\n"
         assert laptop.path("config/token").read_text() == token
+
+
+@pytest.mark.campaign("hosts")
+def test_fleet_in_clear_is_restarted_together_and_can_then_invite_a_machine(tmp_path):
+    source = unpack(PREVIOUS_RELEASE, tmp_path / "source")
+    with Lab(preinstalled=True) as lab:
+        laptop, wheel, host = lab.laptop, packages.build_wheel(tmp_path, source), lab["box-1"]
+        laptop.write({wheel.name: wheel.read_bytes()})
+        laptop.run(f"uv venv old && uv pip install --python old {wheel.name}")
+        lab.write_inventory()
+        laptop.write({"config/hosts.yaml": "tls: false\n" + laptop.path("config/hosts.yaml").read_text()})
+        laptop.run("old/bin/p2pctl fleet up")
+        host.run("mkfifo started gate")
+        submit = "old/bin/p2pctl submit --node box-1 --max-attempts 1"
+        running = laptop.run(f"cd /; ~/{submit} -- sh -c 'echo > ~/started; cat ~/gate'").strip()
+        host.run("cat started")
+
+        lab.install()
+        refused = laptop.run("p2pctl fleet upgrade 2>&1 && echo upgraded || true")
+        assert "does not use TLS" in refused and "fleet down --keep-jobs" in refused and "upgraded" not in refused
+        laptop.run(f"{SWITCH} && p2pctl cluster token rotate --grace 0 --token-file config/token && p2pctl fleet up")
+        host.run("echo survived > gate")
+        assert laptop.run(f"p2pctl wait {running} >&2; p2pctl logs {running}") == "survived\n"
+        assert "--cacert ca.pem" in laptop.run(f"curl -s {host.address}:8770/status")
+
+        for number, kind in ((14, "--trusted"), (15, "--untrusted")):
+            invited = lab.add_host(Spec(name=(name := f"gpu-{number}"), number=number))
+            invited.run(laptop.run(f"p2pctl fleet invite {name} {kind}"))
+            assert laptop.run(f"p2pctl submit --wait --no-cwd --node {name} -- printenv P2P_NODE_ID") == f"{name}\n"

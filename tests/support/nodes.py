@@ -397,6 +397,17 @@ class ClusterProcesses:
         self.nodes[name] = node
         return node
 
+    def use_token(self, token: str) -> Self:
+        """Gives all nodes this token, so that they use TLS with each other. They still listen on loopback alone."""
+        self.folder.mkdir(parents=True, exist_ok=True)
+        (file := self.folder / "token").touch(mode=0o600)
+        file.write_text(token)
+        self.token, flags = token, ["--host", "127.0.0.1", "--auth-token-file", str(file)]
+        self.flags += flags
+        for node in self.all:
+            node.token, node.flags = token, node.flags + flags
+        return self
+
     def peers(self) -> str:
         return ",".join(node.address for node in self.nodes.values())
 

@@ -1,4 +1,4 @@
-"""A cluster without its own CA: a rotation locks out the old token, and logins and untrusted nodes follow the new CA."""
+"""Without an own CA, a rotation locks out the old token, and logins and untrusted nodes follow the new token's CA."""
 
 from __future__ import annotations
 

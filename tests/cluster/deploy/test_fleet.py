@@ -76,7 +76,7 @@ def test_examples_in_the_fleet_guide_work(fleet: FleetOfHosts, said: str, tmp_pa
     ) as through:
         try:
             assert through.stderr is not None
-            assert any(f"is at https://127.0.0.1:{port}/dashboard" in line for line in through.stderr)
+            assert any(f"is at http://127.0.0.1:{port}/dashboard" in line for line in through.stderr)
             export = next(line for line in through.stderr if "for p2pctl: " in line).partition("for p2pctl: ")[2]
             here = use.replace("gpu-1 -- nvidia-smi -L", "h1 -- echo a job")
             assert "a job\n" in run(export + here, reader)
@@ -96,14 +96,14 @@ def test_examples_in_the_fleet_guide_work(fleet: FleetOfHosts, said: str, tmp_pa
 def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
     """Runs the preamble and the blocks that depend on the kind of host."""
     folder, before = fleet.servers["h1"].folder, fleet.pids()
-    url = f"https://127.0.0.1:{fleet.ports['h1']}"
+    url = f"http://127.0.0.1:{fleet.ports['h1']}"
     restart = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md").sections["Restart a node"][0]
     (models,) = pages.Page(ROOT / "docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md").sections["List the models"]
     checks = "command -v p2pctl; node_log; p2pctl jobs purge-failed\n"  # the last one needs the token
     output = run(pages.PREAMBLE + checks + models.text + restart.text, folder, P2P_URL=url)
     assert output.startswith(f"{folder}/") and "leads term" in output
     wait_until(lambda: fleet.pids()["h1"] not in (0, before["h1"]))
-    run(f"curl --cacert config/ca.pem -fsS --retry 120 --retry-delay 1 --retry-all-errors {url}/ready", folder)
+    run(f"curl -fsS --retry 120 --retry-delay 1 --retry-all-errors {url}/ready", folder)
 
 
 def test_p2pctl_on_a_host_finds_its_node_without_variables(fleet: FleetOfHosts, tmp_path: Path) -> None:

@@ -77,12 +77,10 @@ def test_learning_fleet_of_the_previous_release_is_upgraded_node_by_node(tmp_pat
 
 
 def test_cluster_in_clear_is_told_to_restart_together_and_its_jobs_keep_running(tmp_path: Path) -> None:
-    (token_file := tmp_path / "token").touch(mode=0o600)
-    token_file.write_text(short := "passwordpassword")  # only a new cluster needs a longer one
-    flags = ["--no-populate", "--host", "127.0.0.1", "--auth-token-file", str(token_file)]
-    with ClusterProcesses(tmp_path, 3, flags=flags) as cluster:
+    short = "passwordpassword"  # only a new cluster needs a longer token
+    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"]).use_token(short) as cluster:
         for node in cluster.all:
-            node.prefix, node.token = node_prefix(PREVIOUS_RELEASE, tmp_path / "release"), short
+            node.prefix = node_prefix(PREVIOUS_RELEASE, tmp_path / "release")
         early, *others = cluster.start(voters=3).all
         jobs = [start_waiting_job(node, tmp_path / "gate", lost_after_seconds=3_600) for node in cluster.all]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from itertools import pairwise
 
 import pytest
 
@@ -25,7 +26,7 @@ def node(*known, current=None, own=None, name="n1"):
 def after_rotations(*tokens):
     """A node that has joined with the last of these tokens, and has never seen the others."""
     authorities = [token_authority.of(token) for token in tokens]
-    former = [[old.pem, old.endorse(new)] for old, new in zip(authorities, authorities[1:], strict=False)]
+    former = [[old.pem, old.endorse(new)] for old, new in pairwise(authorities)]
     token = ClusterToken(tokens[-1])
     token.follow({"serial": 1, "current": digest(tokens[-1]), "pending": [], "former": [], "former_cas": former[::-1]})
     return NodeTls(token, "n1", {"box-1"}, None)
