@@ -39,7 +39,7 @@ async function askToken(why) {
   const told = await ask({
     title: "Sign in",
     text: why,
-    note: isExposed && h("p", { class: "note warn", role: "alert" }, `This connection is not encrypted. Anyone on the network path to ${location.host} can read your token. Use https://, or an ssh tunnel.`),
+    note: isExposed && h("p", { class: "note warn", role: "alert" }, `This connection is not encrypted. Anyone on the network path to ${location.host} can read your token. Use HTTPS, or an ssh tunnel.`),
     fields: [{ name: "token", label: "Token", type: "password", hint: "Your own token, or the cluster's. It stays in this tab until you close it.", required: true }],
     confirm: "Sign in",
     tied: false,

@@ -345,7 +345,7 @@ def test_settings_cannot_be_changed() -> None:
 @pytest.mark.parametrize("given", [["cert"], ["key"], ["ca"], ["cert", "key"], ["cert", "ca"], ["key", "ca"]])
 def test_tls_is_all_or_nothing(given: list[str]) -> None:
     missing = " and ".join(f"tls_{part}" for part in ("ca", "cert", "key") if part not in given)
-    with pytest.raises(SettingsError, match=f"TLS needs tls_cert, tls_key and tls_ca; missing: {missing}$"):
+    with pytest.raises(SettingsError, match=f"your own CA needs tls_cert, tls_key and tls_ca; missing: {missing}$"):
         load([word for part in given for word in (f"--tls-{part}", "/x")], {})
     assert load([], {}).scheme == "http"
     assert load(["--tls-cert", "/c", "--tls-key", "/k", "--tls-ca", "/a"], {}).scheme == "https"

@@ -131,7 +131,7 @@ def test_every_page_with_commands_has_a_test_that_runs_them() -> None:
 
 
 def test_untested_block_fails_the_test_of_its_page() -> None:
-    told = r"docs/operating/tls\.md: untested yaml block:\ntls: true"
+    told = r"docs/operating/tls\.md: untested yaml block:\nplain_http_networks"
     with pytest.raises(AssertionError, match=told), Page("docs/operating/tls.md") as page:
         page.take("bash")
 

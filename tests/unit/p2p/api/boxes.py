@@ -109,6 +109,7 @@ class FakeCluster:
         self.ways: dict[str, tuple[str | None, tuple[str, ...]]] = {}
         self.anchors: dict[str, tuple[str, ...]] = {}
         self.tunnel: Any = None
+        self.address = None
         self.meta: dict[str, Any] = {}  # what every member announces
         self.clocks = Clocks("")
         self.network = Network(name)

@@ -81,7 +81,6 @@ def cluster(*members: ExaminedMember, **more: Any) -> ClusterFacts:
         "on_member": True,
         "asked": report("n1"),
         "members": tuple(there.values()),
-        "tls": True,
         "token": True,
         "token_given": True,
         "voters": VotersFacts(
@@ -615,26 +614,6 @@ def test_laptop_that_reaches_no_other_member_gets_one_warning() -> None:
 def test_fix_for_an_address_depends_on_the_connection_outcome(state: str, outcome: ContactOutcome, fix: str) -> None:
     (finding,) = judge_cluster.address(cluster(member("n2"), member("n3", state=state, visit=gone(outcome))))
     assert finding.fix is not None and fix in finding.fix
-
-
-@pytest.mark.parametrize(
-    ("addresses", "tls", "levels"),
-    [
-        (("a:1", "b:1", "c:1"), False, [WARNING]),
-        (("a:1", None, None), False, [WARNING]),
-        (("a:1", "b:1", "c:1"), True, [OK]),
-        (("a:1", "a:2", "a:3"), False, []),
-        (("127.0.0.1:1", "127.0.0.2:1", "[::1]:1"), False, []),
-    ],
-)
-def test_cluster_of_several_machines_is_told_to_enable_tls(addresses, tls, levels) -> None:
-    facts = cluster(*(member(node, address=at) for node, at in zip(NODES, addresses, strict=True)), tls=tls)
-    assert [finding.level for finding in judged(machine(), facts) if finding.code == "tls"] == levels
-
-
-def test_cluster_of_one_machine_is_told_to_enable_tls_if_the_client_is_on_another() -> None:
-    facts = cluster(*(member(node, address="a:1") for node in NODES), tls=False, on_member=False)
-    assert [finding.level for finding in judged(machine(), facts) if finding.code == "tls"] == [WARNING]
 
 
 def test_check_without_data_is_not_reported_as_ok() -> None:

@@ -23,6 +23,7 @@ from typing import Any
 import pytest
 import yaml
 
+from coordination.http import token_authority
 from coordination.leader.files.departures import FOR_REMOVAL, Remaining
 from coordination.removal import DONE
 from p2p.cli.main import main
@@ -56,7 +57,7 @@ class Node:
     pid: int
     release: str
     settings: dict[str, bytes]
-    https: bool
+    in_clear: bool = False  # as 0.6.0 could run
 
 
 @dataclass
@@ -122,6 +123,7 @@ class FakeFleet:
         return package.of_tree(tree).release
 
     def _patch(self, patch: pytest.MonkeyPatch) -> None:
+        patch.setattr(node_client, "is_in_clear", lambda host: self._node(host).in_clear)
         patch.setenv("XDG_CONFIG_HOME", str(self.folder / "laptop"))
         patch.setenv("P2P_USER", "dev")
         patch.setattr(addresses, "accepts", self._accepts)
@@ -222,8 +224,9 @@ class FakeFleet:
             machine.ends = lifecycle.MAX_ENDS
         elif machine.node is None:
             files = self._settings(machine)
-            https = b"tls_ca: " in files["cluster.yaml"]
-            machine.node = Node(next(self._numbers), release, files, https)
+            machine.node = Node(next(self._numbers), release, files)
+            (data := machine.folder / "data" / machine.name).mkdir(parents=True, exist_ok=True)
+            (data / "ca.pem").write_text(token_authority.of(files["token"].decode().strip()).pem)
             machine.runner = machine.runner or next(self._numbers)
             if not self._wish(machine).exists():
                 self.voters.add(machine.name)
@@ -289,10 +292,6 @@ class FakeFleet:
         assert any(method == of and route.fullmatch(path) for of, route in routes()), f"no node has {method} {path}"
         if node is None:
             raise ConnectionRefusedError(111, "Connection refused")
-        if host.ca is not None and not node.https:
-            raise node_client.TlsConnectionError("it speaks http", speaks_http=True)
-        if host.ca is None and node.https:
-            return 400, {"detail": "ask for https://"}
         match method, path.split("/")[1:]:
             case "GET", ["health" | "ready"]:
                 record = self.access["records"].get("cluster_token", {}).get("digests", {"former": []})

@@ -175,7 +175,9 @@ def test_tls_uses_the_fleet_ca_or_user_certificates(tmp_path: Path) -> None:
         ),
         pytest.param("tls: maybe\nhosts: {a: }\n", ":1: tls: must be true or false, not 'maybe'", id="tls-kind"),
         pytest.param(
-            "hosts: {a: }\nsettings: {tls_ca: ca.pem}\n", "TLS needs tls_cert, tls_key and tls_ca", id="half-of-tls"
+            "hosts: {a: }\nsettings: {tls_ca: ca.pem}\n",
+            "your own CA needs tls_cert, tls_key and tls_ca",
+            id="half-of-tls",
         ),
         pytest.param(
             "hosts: {a: {advertise: none}, b: {advertise: none}}\n", "no node can be reached", id="no reachable node"

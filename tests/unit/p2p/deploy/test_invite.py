@@ -51,19 +51,19 @@ def test_invalid_host_is_rejected(file: Path, name: str, keys: dict, message: st
         inventory.load_with(file, name, keys)
 
 
-def test_invite_needs_tls_and_the_key_of_the_clusters_ca(file: Path) -> None:
+def test_invite_needs_a_token_and_the_key_of_the_clusters_ca(file: Path) -> None:
     listed = inventory.load(file)
-    with pytest.raises(CliError, match="does not use TLS"):
-        invite.issuer(listed, [])
+    with pytest.raises(CliError, match="has no token"):
+        invite.issuer(listed, {"ca_fingerprints": []})
     with pytest.raises(CliError, match="needs the CA that `fleet up` created"):
-        invite.issuer(listed, ["sha256:0"])
+        invite.issuer(listed, {"ca_fingerprints": ["sha256:0"]})
     assert not listed.tls_dir.exists()
     trusted = authority.certificates(certificates.authority_of(listed).ca)
     with pytest.raises(CliError, match="does not trust"):
-        invite.issuer(listed, ["sha256:0"])
+        invite.issuer(listed, {"ca_fingerprints": ["sha256:0"]})
     (listed.tls_dir / "ca.key").unlink()
     with pytest.raises(CliError, match="key is missing"):
-        invite.issuer(listed, trusted)
+        invite.issuer(listed, {"ca_fingerprints": trusted})
 
 
 def test_invited_machine_gets_the_files_of_fleet_up(file: Path) -> None:

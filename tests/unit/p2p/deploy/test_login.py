@@ -62,9 +62,8 @@ def test_removed_host_leaves_the_context(fleet: FakeFleet) -> None:
         ("CA", "a:8770 b:8770 c:40770", "https://a:8770 https://b:8770 https://c:40770 https://127.0.0.1:8770"),
         ("CA", "private:8770", "https://private:8770 https://127.0.0.1:8770"),
         ("CA", "", "https://127.0.0.1:8770"),
-        (None, "a:8770 private:8770", "http://127.0.0.1:8770 http://a:8770"),
     ],
-    ids=["public", "private", "firewall", "no TLS"],
+    ids=["public", "private", "firewall"],
 )
 async def test_context_has_the_addresses_that_work_from_here(tmp_path, monkeypatch, ca, open_ports, expected) -> None:
     async def accepts(address: str, _: str | None) -> bool:

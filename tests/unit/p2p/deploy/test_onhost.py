@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import http.server
 import json
@@ -298,40 +297,20 @@ class FakeServer:
         self._host.port = self._port_before
 
 
-@contextlib.contextmanager
-def running(host: LocalHost) -> Iterator[None]:
-    """Holds the node's lock file in this process."""
-    host.data.mkdir(parents=True)
-    with (host.data / "node.lock").open("w") as lock:
-        lock.write(str(os.getpid()))
-        lock.flush()
-        yield
-
-
-def readiness_of(host: LocalHost) -> tuple[bool, str]:
-    ready = node_client.readiness(host)
-    return ready["ready"], node_client.actual_scheme(host, ready)
-
-
-def test_node_client_uses_the_configured_scheme_and_detects_a_mismatch(host: LocalHost, tmp_path: Path) -> None:
+def test_node_client_verifies_a_node_by_the_configured_ca(host: LocalHost, tmp_path: Path) -> None:
     ours, theirs = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs", "another")
     settings = tmp_path / "config/cluster.yaml"
     settings.parent.mkdir()
     with FakeServer(host):
-        assert readiness_of(host) == (True, "http")
+        assert node_client.readiness(host)["ready"]
         settings.write_text(f"port: 1\ntls_ca: {ours.ca}\ntls_cert: x\n")
-        assert readiness_of(host) == (False, "http")
-        assert "it serves http, but is configured for https" in node_client.readiness(host)["reason"]
-        with running(host), pytest.raises(OrderError, match="down --keep-jobs"):
-            node_client.ask(host, "GET", "/health", None, 5.0)
-    assert readiness_of(host) == (False, "https")  # no server is listening
+        assert node_client.readiness(host)["reason"].startswith("the TLS handshake failed")
     with FakeServer(host, ours):
-        assert readiness_of(host) == (True, "https")
+        assert node_client.readiness(host)["ready"]
         settings.write_text(f"tls_ca: '{theirs.ca}'\ntls_cert: x\n")
-        assert readiness_of(host) == (False, "https")
         assert node_client.readiness(host)["reason"].startswith("its certificate is rejected: ")
         settings.write_text("tls_ca: ours/ca.pem\ntls_cert: x\n")
-        assert readiness_of(host) == (True, "https")
+        assert node_client.readiness(host)["ready"]
 
 
 def test_no_request_is_sent_to_the_port_of_a_stopped_node(host: LocalHost) -> None:

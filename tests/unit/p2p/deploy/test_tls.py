@@ -1,4 +1,4 @@
-"""A fleet with its own CA: issuing and renewing certificates, and switching TLS on or off for all nodes together."""
+"""A fleet with its own CA: issuing and renewing certificates, and switching all nodes to it or from it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import stat
 import pytest
 from cryptography import x509
 
+from config import contexts
+from coordination.http import token_authority
 from p2p.deploy import inventory
 from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
@@ -23,15 +25,15 @@ def secure(bare: FakeFleet) -> FakeFleet:
 
 @pytest.fixture
 def plain(bare: FakeFleet) -> FakeFleet:
-    """A cluster without TLS whose inventory does not mention it."""
+    """A cluster that uses its token's CA, and whose inventory does not say so."""
     bare.body["tls"] = False
     bare("up")
     del bare.body["tls"]
     return bare
 
 
-def schemes(fleet: FakeFleet) -> list[str | None]:
-    return [row.get("speaks") for row in fleet.rows().values()]
+def own_cas(fleet: FakeFleet) -> list[bool | None]:
+    return [row.get("own_ca") for row in fleet.rows().values()]
 
 
 def move_to_another_laptop(fleet: FakeFleet) -> None:
@@ -39,15 +41,16 @@ def move_to_another_laptop(fleet: FakeFleet) -> None:
     shutil.rmtree(fleet.ca.parent, ignore_errors=True)
 
 
-def test_new_cluster_uses_tls_by_default(bare: FakeFleet) -> None:
+def test_new_cluster_gets_its_own_ca_by_default(bare: FakeFleet) -> None:
     output = bare("up") + bare("status")
-    assert schemes(bare) == ["https"] * 3 and "warning" not in output
+    assert own_cas(bare) == [True] * 3 and "warning" not in output
 
 
-def test_tls_false_is_respected_with_a_warning(bare: FakeFleet) -> None:
+def test_tls_false_leaves_the_certificates_to_the_token(bare: FakeFleet) -> None:
     bare.body["tls"] = False
-    assert "warning: the cluster does not use TLS (`tls: false`)" in bare("up")
-    assert schemes(bare) == ["http"] * 3 and not bare.ca.parent.exists()
+    assert "warning" not in bare("up")
+    assert contexts.load(contexts.current_name()).ca == token_authority.of(bare.token).pem
+    assert own_cas(bare) == [False] * 3 and not bare.ca.parent.exists()
 
 
 def test_own_certificates_need_no_ca(bare: FakeFleet) -> None:
@@ -55,17 +58,27 @@ def test_own_certificates_need_no_ca(bare: FakeFleet) -> None:
     assert "warning" not in bare("up") and not bare.ca.parent.exists()
 
 
-def test_existing_cluster_stays_without_tls_on_any_laptop(plain: FakeFleet) -> None:
+def test_existing_cluster_keeps_its_tokens_ca_on_any_laptop(plain: FakeFleet) -> None:
     token, files = plain.token, plain.written()
     plain.checkout("1.2.0")
     for orders in (["up"], ["restart"], ["upgrade"], ["down", "up"]):
         move_to_another_laptop(plain)
         for order in orders:
             plain(order)
-        assert (schemes(plain), plain.token, plain.written()) == (["http"] * 3, token, files)
+        assert (own_cas(plain), plain.token, plain.written()) == ([False] * 3, token, files)
     assert not plain.ca.parent.exists()
-    for order in ("up", "status"):
-        assert f"set `tls: true` in {plain.file}, then run: p2pctl fleet down --keep-jobs" in plain(order)
+
+
+@pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
+def test_fleet_in_clear_is_left_alone_and_told_the_steps(plain: FakeFleet, order: str) -> None:
+    for machine in plain.machines.values():
+        machine.node.in_clear = True
+    pids, files = plain.pids(), plain.written()
+    output = plain(order, code=1)
+    assert "drain the pools" in output and "p2pctl fleet down --keep-jobs, then p2pctl fleet up" in output
+    assert (plain.pids(), plain.written()) == (pids, files)
+    plain("down", "--keep-jobs")
+    plain("up")
 
 
 @pytest.mark.parametrize("options", [("--limit", "h3"), ("--skip", "h1")], ids=" ".join)
@@ -74,22 +87,22 @@ def test_added_host_follows_the_hosts_that_can_be_reached(plain: FakeFleet, opti
     shutil.rmtree(plain.machines["h3"].folder)
     plain.machines["h1"].off = True
     plain("up", *options)
-    assert schemes(plain) == [None, "http", "http"] and not plain.ca.parent.exists()
+    assert own_cas(plain) == [None, False, False] and not plain.ca.parent.exists()
 
 
-def test_scheme_is_not_guessed_when_no_installed_host_can_be_reached(plain: FakeFleet) -> None:
+def test_ca_is_not_guessed_when_no_installed_host_can_be_reached(plain: FakeFleet) -> None:
     plain("down", "--limit", "h3")
     shutil.rmtree(plain.machines["h3"].folder)
     plain.machines["h1"].off = plain.machines["h2"].off = True
-    assert "cannot tell whether the cluster uses TLS: h1, h2" in plain("up", "--limit", "h3", code=1)
+    assert "cannot tell whether the cluster has its own CA: h1, h2" in plain("up", "--limit", "h3", code=1)
     assert not plain.ca.parent.exists() and plain.did == []
 
 
-def test_scheme_is_not_guessed_when_stopped_hosts_disagree(plain: FakeFleet) -> None:
+def test_ca_is_not_guessed_when_stopped_hosts_disagree(plain: FakeFleet) -> None:
     plain("down")
     settings = plain.machines["h1"].folder / "config/cluster.yaml"
     settings.write_text(settings.read_text() + "tls_ca: config/ca.pem\ntls_cert: config/node.pem\n")
-    assert "h2, h3: does not use TLS, but the other hosts do" in plain("up", code=1)
+    assert "h2, h3: lacks the CA of the other hosts" in plain("up", code=1)
 
 
 @pytest.mark.parametrize("tls", [{}, {"tls": True}], ids=["default", "explicit"])
@@ -107,25 +120,25 @@ def test_second_laptop_never_creates_a_second_ca(secure: FakeFleet, before: str,
 
 
 @pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
-def test_tls_cannot_be_enabled_on_running_nodes(plain: FakeFleet, order: str) -> None:
+def test_running_nodes_cannot_get_an_own_ca(plain: FakeFleet, order: str) -> None:
     """Nodes switched one at a time could not reach each other. No file is written, because a node would read it at its
     next restart."""
     pids, files = plain.pids(), plain.written()
     plain.body["tls"] = True
     output = plain(order, code=1)
-    assert f"h1, h2, h3: serves http, but {plain.file} specifies https; nothing was changed" in output
+    assert f"h1, h2, h3: uses the CA of its token, unlike {plain.file}; nothing was changed" in output
     assert "p2pctl fleet down --keep-jobs, then p2pctl fleet up" in output
     rows = plain.rows().values()
-    assert all(row["ready"] and row["other_scheme"] and row["speaks"] == "http" for row in rows)
+    assert all(row["ready"] and not row["own_ca"] for row in rows)
     assert (plain.pids(), plain.written()) == (pids, files)
 
 
-def test_stopped_fleet_can_enable_and_disable_tls(plain: FakeFleet) -> None:
-    for tls, speaks in ((True, "https"), (False, "http")):
+def test_stopped_fleet_can_switch_its_ca(plain: FakeFleet) -> None:
+    for tls in (True, False):
         plain("down")
         plain.body["tls"] = tls
         rows = plain.rows(plain.json("up")).values()
-        assert all(row["ready"] and row["speaks"] == speaks and not row["other_scheme"] for row in rows)
+        assert all(row["ready"] and row["own_ca"] == tls for row in rows)
 
 
 def test_each_key_is_in_one_file_and_nowhere_else(bare: FakeFleet) -> None:
@@ -165,7 +178,7 @@ def expiry_of(pem: str) -> datetime.datetime:
     return x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc
 
 
-def test_running_nodes_cannot_change_ca_or_disable_tls(secure: FakeFleet) -> None:
+def test_running_nodes_cannot_change_or_drop_their_own_ca(secure: FakeFleet) -> None:
     files = secure.written()
     secure.body["tls_dir"] = "other"
     secure("status")
@@ -174,5 +187,5 @@ def test_running_nodes_cannot_change_ca_or_disable_tls(secure: FakeFleet) -> Non
     assert other in secure("up", code=1)
     del secure.body["tls_dir"]
     secure.body["tls"] = False
-    assert "h1, h2, h3: serves https, but" in secure("restart", code=1)
+    assert "h1, h2, h3: uses a CA file, unlike" in secure("restart", code=1)
     assert secure.written() == files

@@ -38,8 +38,8 @@ def test_nodes_of_one_ca_trust_each_other_regardless_of_name(ours: Authority) ->
     first, other = Tls(*ours.issue("n1"), ours.ca), Tls(*ours.issue("n2"), ours.ca)
     told = _shake_hands(first.server, other.client)
     assert told["subject"] == ((("commonName", "n1"),),)
-    assert other.server.verify_mode is ssl.CERT_OPTIONAL
-    assert other.client.verify_mode is ssl.CERT_REQUIRED
+    assert other.server.newest().verify_mode is ssl.CERT_OPTIONAL
+    assert other.client.newest().verify_mode is ssl.CERT_REQUIRED
 
 
 @pytest.mark.parametrize(
@@ -127,4 +127,4 @@ def test_removed_ca_is_not_trusted_after_a_refresh(ours: Authority, theirs: Auth
     assert tls.refresh()
     with pytest.raises(ssl.SSLCertVerificationError) as error:
         _shake_hands(old.server, tls.client)
-    assert describe_error(error.value) == "its certificate is refused: it has another token or CA that this node trusts"
+    assert describe_error(error.value) == "its certificate is refused: it has another token or CA than this node"
