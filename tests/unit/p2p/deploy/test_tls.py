@@ -14,6 +14,7 @@ from config import contexts
 from coordination.http import token_authority
 from p2p.deploy import inventory
 from p2p.deploy.certificates import DAY, authority_of, names_of
+from tests.support.certificates import Authority
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 
@@ -54,7 +55,8 @@ def test_tls_false_leaves_the_certificates_to_the_token(bare: FakeFleet) -> None
 
 
 def test_own_certificates_need_no_ca(bare: FakeFleet) -> None:
-    bare.body["defaults"]["settings"] = {"tls_cert": "c.pem", "tls_key": "c.key", "tls_ca": "ca.pem"}
+    ca = str(Authority(bare.folder / "own").ca)
+    bare.body["defaults"]["settings"] = {"tls_cert": "c.pem", "tls_key": "c.key", "tls_ca": ca}
     assert "warning" not in bare("up") and not bare.ca.parent.exists()
 
 
