@@ -10,6 +10,7 @@ NAME_RULE = "a secret's name has 1 to 64 letters, digits and _ . -, and starts w
 MAX_VALUE_BYTES = 64 << 10
 SHORTEST_MASKED = 4  # bytes, as in `p2p.runner.masking`
 MAX_PER_JOB = 16  # the kernel limits the size of a whole environment
+MAX_ENV_FILES, MAX_ENV_FILES_BYTES = 100, 256 << 10  # of one job
 VARIABLE = "P2P_SECRETS"  # in a job: its secrets as VARIABLE=NAME, separated by commas
 # Whole words only, because TOKENIZERS_PARALLELISM and MAX_TOKENS are not credentials.
 _CREDENTIAL = re.compile(
@@ -20,6 +21,7 @@ _NOT_CREDENTIAL = re.compile(
     r"(^|_)(BOS|EOS|PAD|UNK|SEP|CLS|MASK|FIRST|SECOND|SINGLE|PER)_(TOKEN|PASS)$", re.IGNORECASE
 )
 _URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]+@")
+_COUNT = re.compile(r"\d{1,7}")
 _RANDOM = re.compile(r"[A-Za-z0-9]{16}|\d.*\d.*\d")
 
 
@@ -51,8 +53,13 @@ def check_value(value: object) -> None:
 
 def is_credential(variable: str, value: str) -> bool:
     """Whether a variable probably holds a credential itself, and not a switch or the path of a file."""
-    if _URL_WITH_PASSWORD.search(value):
-        return True
+    return bool(_URL_WITH_PASSWORD.search(value)) or is_named_credential(variable, value)
+
+
+def is_named_credential(variable: str, value: str) -> bool:
+    """Like `is_credential`, by the variable's name alone. ``MAX_TOKEN=4096`` is a count."""
+    if variable.upper().endswith("TOKEN") and _COUNT.fullmatch(value):
+        return False
     is_named = _CREDENTIAL.search(variable) and not _NOT_CREDENTIAL.search(variable)
     return bool(is_named) and value.lower() not in ("", "0", "1", "true", "false") and not value.startswith(("/", "~/"))
 

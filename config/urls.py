@@ -4,28 +4,28 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Callable
 from urllib.parse import urlsplit
 
 USER_AGENT = "p2p-orchestrator"  # for other people's servers; Cloudflare rejects the default of urllib
 MAX_NAME_BYTES = 255  # of a file on Linux
-_PASSWORD = re.compile(r"(://[^/?#:]*:)[^/?#]*@")
-_TOKEN = re.compile(r"(https?://)[^/?#:]+@", re.IGNORECASE)  # in other schemes, a name alone is a user or a container
-_PASSWORD_IN_WORD = re.compile(r"(://[^/?#:\s]*:)[^/?#\s]*@")
-_TOKEN_IN_WORD = re.compile(r"(https?://)[^/?#:\s]+@", re.IGNORECASE)
+_PASSWORD = re.compile(r"(://[^/?#:]*:)([^/?#]*)@")
+_TOKEN = re.compile(r"(https?://)([^/?#:]+)@", re.IGNORECASE)  # in other schemes, a name alone is a user or a container
+_PASSWORD_IN_WORD = re.compile(r"(://[^/?#:\s]*:)([^/?#\s]*)@")
+_TOKEN_IN_WORD = re.compile(r"(https?://)([^/?#:\s]+)@", re.IGNORECASE)
 
 
 def without_passwords(text: str) -> str:
-    """Replaces the password of each URL in the text with ``***``."""
-    return _TOKEN.sub(r"\1***@", _PASSWORD.sub(r"\1***@", text))
+    """Replaces the password of each URL in the text with ``***``. The state machine names the runs of a grid with it,
+    so its result never changes. Everything else uses `config.credentials.masked_text`."""
+    return with_passwords_replaced(text, lambda password: "***", is_url=True)
 
 
-def without_passwords_in_words(text: str) -> str:
-    """The same for a text whose URLs end at white space."""
-    return _TOKEN_IN_WORD.sub(_masked, _PASSWORD_IN_WORD.sub(_masked, text))
-
-
-def _masked(match: re.Match[str]) -> str:
-    return f"{match[1]}***@"
+def with_passwords_replaced(text: str, replace: Callable[[str], str], *, is_url: bool) -> str:
+    """Unless the text `is_url` as a whole, its URLs end at white space."""
+    for pattern in (_PASSWORD, _TOKEN) if is_url else (_PASSWORD_IN_WORD, _TOKEN_IN_WORD):
+        text = pattern.sub(lambda found: f"{found[1]}{replace(found[2])}@", text)
+    return text
 
 
 def is_of_hub(url: str) -> bool:

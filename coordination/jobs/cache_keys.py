@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any
 
+from config.credentials import comparable
 from coordination.job_warnings import first_of
 from coordination.jobs.declaration import Affects
 from coordination.jobs.fields import DECLARED, STORED
@@ -52,7 +53,7 @@ def key_of(spec: Mapping[str, Any], array: str) -> str:
     parts["array"] = array.partition("%")[0]
     if isinstance(spec.get("grid"), dict):  # the order of its names decides which member has which values
         parts["grid"] = list(spec["grid"].items())
-    return PREFIX + sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:40]
+    return PREFIX + sha256(comparable(json.dumps(parts, sort_keys=True)).encode()).hexdigest()[:40]
 
 
 def beside(key: str, id: str) -> str:

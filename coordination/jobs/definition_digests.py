@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from hashlib import blake2b
 
+from config.credentials import comparable
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
 
@@ -29,7 +30,10 @@ def of_definition(kinds: Kinds) -> str:
 
 @lru_cache(maxsize=4)
 def _by_kind(kinds: Kinds) -> dict[str, str]:
-    roots = {folder: fields["working_dir"] for folder, fields in kinds.folders.items()}
+    roots = {
+        folder: fields["working_dir"] + "".join(map("".join, sorted(fields.get("env_files", {}).items())))
+        for folder, fields in kinds.folders.items()
+    }
     return {
         name: _digest(name, kind.model_dump_json(exclude_unset=True), roots.get(kind.working_dir or "", ""))
         for name, kind in kinds.by_name.items()
@@ -37,4 +41,4 @@ def _by_kind(kinds: Kinds) -> dict[str, str]:
 
 
 def _digest(*texts: str) -> str:
-    return blake2b("\n".join(texts).encode(), digest_size=6).hexdigest()
+    return blake2b(comparable("\n".join(texts)).encode(), digest_size=6).hexdigest()

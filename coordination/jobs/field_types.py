@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, WithJsonSchema
 
 from config import secret_names
+from config.credentials import SEALED
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url, default_path
 from coordination.jobs.experiments import halving
@@ -271,6 +273,23 @@ def short_path_lists(paths_by_rule: dict[str, list[str]]) -> dict[str, list[str]
     return paths_by_rule
 
 
+def _env_file(content: str) -> str:
+    """A schedule and an applied jobs.yaml have the sealed value."""
+    if not SEALED.fullmatch(content):
+        try:
+            base64.b64decode(content, validate=True)
+        except ValueError:
+            raise ValueError("must be base64") from None
+    return content
+
+
+def small_env_files(files: dict[str, str]) -> dict[str, str]:
+    size = sum(len(base64.b64decode(content)) for content in files.values() if not SEALED.fullmatch(content))
+    if size > secret_names.MAX_ENV_FILES_BYTES:
+        raise ValueError(f"must have at most {secret_names.MAX_ENV_FILES_BYTES >> 10} KiB in all")
+    return files
+
+
 def one_or_many(value: Any) -> Any:
     """Accepts one path in place of a list. It is not split at commas, which are valid in file names."""
     return [value] if isinstance(value, str | int | float) else value
@@ -295,6 +314,7 @@ NameTemplate = Annotated[
     Field(json_schema_extra={"pattern": f"^{_NAME_STEP}(/{_NAME_STEP})*$"}),
     AfterValidator(name_params.check_name_template),
 ]
+EnvFile = Annotated[str, AfterValidator(_env_file)]
 SecretName = Annotated[str, AfterValidator(_secret_name)]
 LinkTarget = Annotated[Text, Field(max_length=4_095, pattern="^/")]
 OutputPath = Annotated[Argument, AfterValidator(_output_path)]

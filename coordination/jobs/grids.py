@@ -15,6 +15,7 @@ from decimal import ROUND_HALF_EVEN, Context, Decimal
 from hashlib import sha256
 from typing import Any
 
+from config.credentials import without_sealed
 from config.urls import without_passwords
 from coordination.jobs.values.grid_syntax import Axes, Range, Rows, parse_range
 from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
@@ -123,6 +124,7 @@ def member_name(name: str | None, row: Mapping[str, str], labels: Container[str]
         text = fill(name, shown)
     else:
         text = " ".join([*filter(None, [name]), *(f"{key}={value}" for key, value in shown.items())])
+    text = without_sealed(text)
     text = text if len(text) <= MAX_NAME_CHARS else f"{text[: MAX_NAME_CHARS - 1]}…"
     return re.sub(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]", " ", text)
 

@@ -21,6 +21,7 @@ from coordination.jobs.field_types import (
     TIME_SCHEMA,
     Argument,
     DependencyPattern,
+    EnvFile,
     ExitCodes,
     GridField,
     InputName,
@@ -48,6 +49,7 @@ from coordination.jobs.field_types import (
     printable,
     secrets_by_variable,
     short_path_lists,
+    small_env_files,
     unix_seconds,
 )
 from coordination.jobs.limits import ENV_NAME, MAX_STDIN_CHARS
@@ -206,7 +208,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         is_plain=True,
     )
     env: dict[str, Argument] = job_field(
-        "environment variables",
+        "environment variables; a value that looks like a credential is stored encrypted",
         dict,
         max_length=200,
         json_schema_extra={"propertyNames": {"pattern": ENV_NAME.pattern}},
@@ -214,7 +216,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="it has no variable that the node sets itself",
         in_array=True,
         in_shell=True,
-        about_job="environment variables; values that look like secrets by their name are shown as ***",
+        about_job="environment variables; values that look like credentials are shown as ***",
         is_plain=True,
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
@@ -394,6 +396,20 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_job="paths that were left out of its working directory, by rule",
         about_claim="paths that were left out of `working_dir`, by rule",
         is_plain=True,
+    )
+    env_files: Annotated[dict[InputPath, EnvFile], AfterValidator(small_env_files)] = job_field(
+        "the contents of `.env` files in base64, by their paths in `working_dir`; they are stored encrypted, and are "
+        "in no output; `p2pctl` and `Client` set it",
+        dict,
+        max_length=secret_names.MAX_ENV_FILES,
+        is_new=True,
+        checked=f"there is a `working_dir`; each is valid base64; they have at most "
+        f"{secret_names.MAX_ENV_FILES_BYTES >> 10} KiB in all",
+        needs=("working_dir", "describes a working_dir, and there is none"),
+        in_shell=True,
+        is_keyword=False,
+        about_job="the `.env` files of its working directory, by path; their contents are shown as ***",
+        about_claim="the `.env` files to create in `working_dir`: sealed contents by path",
     )
     project: Root | None = job_field(
         "the root of an uploaded manifest with the modification times of `working_dir`; the output `.` then covers "

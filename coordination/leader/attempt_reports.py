@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from config.credentials import masked_text
 from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.job_warnings import JobWarning
@@ -25,7 +26,6 @@ from coordination.queue.tables import url_pins
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.resume_checks import merged
 from coordination.queue.tables.url_pins import UrlPin
-from coordination.reads.masking import masked_text
 from coordination.reads.progress import BarProgress
 from coordination.reads.reader import QueueReader
 from coordination.reads.resume_warnings import MOST_CHARS
@@ -99,7 +99,8 @@ class AttemptReports:
             raise Refused(422, "are longer than a job may be", field="arguments")
         valid = details if job_warnings.are_valid(details) else None
         details = valid and [job_warnings.masked(warning, masked_text) for warning in valid]
-        note = c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), masked_text(warnings), details)
+        shown = tuple(map(masked_text, arguments))
+        note = c.NoteResume(self._leader.now_ms(), job, attempt, shown, masked_text(warnings), details)
         await self._leader.propose(note)
 
     async def note_attempts(self, worker: str, clock_ms: int, items: Sequence[attempt_notes.WorkerNote]) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from itertools import product
 from typing import Any
 
 from coordination.events import Event
+from coordination.jobs import sealing
 from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.spelling import RECURRING
 from coordination.jobs.values.kept_paths import KEPT
@@ -16,6 +18,7 @@ from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import AttemptId, Lease, LeaseVerdict
 from coordination.leader.proposals import entry_slices
+from coordination.leader.submitting import job_credentials
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.reader import HeldRow, QueueReader
@@ -193,7 +196,10 @@ class Attempts:
         """See `job_secrets.for_worker`."""
         self._leader.check_leads()
         record = await self._leader.ask(lambda reader: reader.job(job, history=False))
-        return await job_secrets.for_worker(self._leader.secrets(), record, attempt, worker)
+        found = await job_secrets.for_worker(self._leader.secrets(), record, attempt, worker)
+        if record is None or sealing.VARIABLE not in record["secrets"]:
+            return found
+        return replace(found, credentials=await job_credentials.unsealed(self._leader, job))
 
 
 def _lapse(verdict: LeaseVerdict) -> c.Lapse:

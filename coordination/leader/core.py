@@ -18,6 +18,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.images import TagQuery, TagStatus
 from coordination.leader import job_secrets
+from coordination.leader.credential_store import CredentialStore
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
 from coordination.leader.proposals import LeaderJournal, Proposals, after_events, entry_slices
@@ -91,6 +92,7 @@ class LeaderCore:
     pool_nodes: Callable[[], Mapping[str, float]] = dict  # each with the seconds since it has gone, or 0
     untrusted_nodes: Callable[[], Mapping[str, Mapping[str, Any]]] = dict  # each with its access record
     secrets: Callable[[], job_secrets.SecretStore] = job_secrets.NoSecrets  # the store is created after the dispatcher
+    credentials: Callable[[], CredentialStore | None] = lambda: None  # likewise
 
     leases: LeaseTable = field(init=False)
     rounds: PlacementRounds = field(init=False)

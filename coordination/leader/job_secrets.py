@@ -8,6 +8,7 @@ from typing import Protocol
 
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.records import JobRecord
+from coordination.jobs.sealing import named_secrets
 from coordination.jobs.states import IN_PROGRESS
 
 Wanted = Mapping[tuple[str | None, str], str]  # (a job's user, the name of a secret) -> a field that names it
@@ -19,6 +20,7 @@ class SecretValues:
 
     values: Mapping[str, str] = field(repr=False)
     version: str = ""
+    credentials: Mapping[str, str] = field(default_factory=dict, repr=False)  # by their sealed values
 
 
 class SecretStore(Protocol):
@@ -50,4 +52,4 @@ async def for_worker(store: SecretStore, job: JobRecord | None, attempt: int, wo
         raise Refused(409, "the attempt is over")
     if worker not in {job["worker"], *(member["worker"] for member in job.get("members") or ())}:
         raise Refused(409, f"the attempt does not run on {worker[:80]}")
-    return await store.for_attempt(job["user"], job["secrets"], worker)
+    return await store.for_attempt(job["user"], named_secrets(job["secrets"]), worker)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+from config.credentials import masked_text
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import Refused
@@ -19,7 +20,6 @@ from coordination.leader.leases import AttemptId
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
-from coordination.reads.masking import masked_text
 
 
 class ResultRecorder:

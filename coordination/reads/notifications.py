@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from config.credentials import masked_text
 from coordination.causes import request_in_words
 from coordination.jobs import error_text, outcome
 from coordination.jobs.received import as_record
@@ -13,7 +14,6 @@ from coordination.migrations import warnings as stored_warnings
 from coordination.queue.commands import ResumeCheck
 from coordination.queue.tables.notifications import Notification
 from coordination.reads import resume_warnings
-from coordination.reads.masking import masked_text
 from coordination.wording import plain, span
 
 MOST_OF_JOB = 10  # notifications in a job's record

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 import apsw
 
+from config.credentials import masked_text
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON, lapse_in_words
 from coordination.job_warnings import JobWarning, Trait
@@ -76,7 +77,6 @@ from coordination.reads.graph import Graphs
 from coordination.reads.history.stored import HistoryReads
 from coordination.reads.job_list import JobListQuery
 from coordination.reads.job_names import NameSearch, ended_services, services_named
-from coordination.reads.masking import masked_text
 from coordination.reads.next_attempts import next_attempts, pending_specs
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners

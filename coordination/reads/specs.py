@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
-from coordination.jobs import cache_keys, fields, grids, series
+from coordination.jobs import cache_keys, fields, grids, sealing, series
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, shown_requires
@@ -74,6 +74,10 @@ class StoredJobs:
         job = NewJob(*columns)._replace(depends_on=(), no_retry=no_retry or "")
         return SpecInQueue(job, None, self._deleted(seq, job))
 
+    def spec_of(self, id: str) -> bytes | None:
+        """The stored spec of a job or of an array member."""
+        return next((spec for (spec,) in self._run("SELECT spec FROM jobs WHERE id = ?", (id,)).fetchall()), None)
+
     def _deleted(self, seq: int, job: NewJob) -> dict[str, str]:
         carried, found = parsed(job.spec), {}
         if (root := carried.get("working_dir")) and not self._files.needed([root]):
@@ -117,6 +121,7 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},
+        "secrets": sealing.named_secrets(values["secrets"]),
         "inputs": {path: _input(job_input) for path, job_input in values["inputs"].items()},
         "from": {path: _source(source) for path, source in values["from"].items()},
     }

@@ -86,7 +86,7 @@ class DataKeys:
         for id, record in records.items():
             if not record.get("retired") and (key := await self.open(id, record)) is not None:
                 return id, key, []
-        id = secrets.token_hex(8)
+        id = f"k{len(records):05x}{secrets.token_hex(5)}"  # it sorts after older ids, for `sealed_values`
         key = self._opened[id] = os.urandom(KEY_BYTES)
         return id, key, [RecordChange(KIND, id, await self._wrap(id, key, self._tokens()), expected=None)]
 

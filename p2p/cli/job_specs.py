@@ -86,10 +86,12 @@ def for_file(spec: Spec) -> tuple[dict[str, Any], list[str]]:
         for name in [name for name in given if shown[name] != given[name] or f"env.{name}" in spec.hidden]:
             del shown[name]
             warnings.append(f"the variable {name} is left out, because its value is private")
+    warnings += [f"the file {path} is left out, because it is private" for path in body.pop("env_files", ())]
     masked = [name for name in body if body[name] != spec.body[name]] + [
         hidden_key.split(".")[0] for hidden_key in spec.hidden
     ]
-    warnings += [f"a password in {name} is masked" for name in dict.fromkeys(masked) if name not in ("env", "slurm")]
+    left_out = ("env", "env_files", "slurm")
+    warnings += [f"a password in {name} is masked" for name in dict.fromkeys(masked) if name not in left_out]
     if "slurm" in spec.hidden:
         warnings.append("the batch script is left out, because only its owner may read it")
     return body, warnings

@@ -150,7 +150,7 @@ class PinnedFolder:
         with self._lock:
             if self._watch is None or self._recorder is None:
                 return None
-            if fields["working_dir"] != self._fields["working_dir"]:
+            if any(fields.get(name) != self._fields.get(name) for name in ("working_dir", "env_files")):
                 return self.path
             written = (path for path in self._recorder.writes.paths.copy() if _is_uploaded_kind(path))
             edited = self._watch.changed() & self._seen.keys()
@@ -187,6 +187,9 @@ class PinnedFolder:
                     self.path, self._sent, self._seen, writes, self._generated, loaded=loaded, pins_all=self._pins_all
                 )
                 self._send(revision)
+            if self._pins_all:  # they are not in the tree that a revision pins
+                kept = {name: before[name] for name in ("env_files",) if name in before}
+                self._fields = {name: value for name, value in self._fields.items() if name != "env_files"} | kept
         except InvalidInput as error:
             self._restore(writes)
             if has_reloaded:

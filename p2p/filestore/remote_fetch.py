@@ -31,7 +31,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-from config.urls import USER_AGENT, without_passwords
+from config.credentials import masked_text
+from config.urls import USER_AGENT
 from coordination.wording import span
 from p2p.filestore.drivers import missing_driver_message
 from p2p.system.retry_after import seconds_of
@@ -313,7 +314,7 @@ def write_answer(folder: Path, url: str, work: Callable[[], dict[str, Any]]) -> 
     try:
         answer = work()
     except CannotFetch as error:
-        answer = {"problem": without_passwords(str(error)), "cause": error.cause}
+        answer = {"problem": masked_text(str(error), is_url=True), "cause": error.cause}
     except Exception as error:  # each driver has its own exceptions
-        answer = {"problem": without_passwords(f"{shown(url)}: {type(error).__name__}: {error}")}
+        answer = {"problem": masked_text(f"{shown(url)}: {type(error).__name__}: {error}", is_url=True)}
     (folder / ANSWER).write_text(json.dumps(answer), encoding="utf-8")

@@ -20,6 +20,7 @@ from coordination.scheduling import quotas
 from coordination.scheduling.planner import PlanPolicy
 from p2p.access import confinement, untrusted
 from p2p.access.records import AccessRecords
+from p2p.access.sealed_values import SealedValues
 from p2p.access.secret_keys import DataKeys
 from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
@@ -69,7 +70,9 @@ async def open_queue(node: NodeParts) -> None:
         lambda: node.dispatcher.placement.set_quotas(node.access.copy.version, node.access.all(quotas.KIND))
     )
     await asyncio.to_thread(node.access.load)
-    node.secrets = Secrets(node.access, DataKeys(node.token))
+    keys = DataKeys(node.token)
+    node.secrets = Secrets(node.access, keys)
+    node.sealed_values = SealedValues(node.access, node.dispatcher, keys)
     node.leadership_change = LeadershipChange(
         node.driver,
         node.dispatcher,
@@ -214,6 +217,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
         voters=lambda: voters_of(node.cluster),
         secrets=lambda: node.secrets,
+        credentials=lambda: node.sealed_values,
         on_trouble=lambda name, why: node.leadership_change.on_cordoned(name, why),  # noqa: PLW0108 - it is created later
     )
 

@@ -28,6 +28,7 @@ from coordination.unified_queue_populator import Populator
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
+from p2p.access.sealed_values import SealedValues
 from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
@@ -88,6 +89,7 @@ class NodeParts:
     dispatcher: Dispatcher
     access: AccessRecords
     secrets: Secrets
+    sealed_values: SealedValues
     leadership_change: LeadershipChange
     files: NodeFiles  # host
     tree_cache: TreeCache

@@ -19,12 +19,14 @@ from pydantic import ValidationError
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs import due_times
+from coordination.jobs import due_times, sealing
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord, zone_named
 from coordination.jobs.validation import join, validated
 from coordination.leader import quota_rules
+from coordination.leader.credential_store import sealer_of
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.submitting import job_credentials
 from coordination.leader.submitting.steps import PublishingUser
 from coordination.leader.submitting.submission import Submission
 from coordination.leader.submitting.user_names import check_shares
@@ -80,11 +82,22 @@ class Scheduler:
             # The runs must find the secrets of the user who sets the schedule.
             schedule = schedule.model_copy(update={"job": schedule.job.model_copy(update={"user": user})})
         warnings = await self._check(name, schedule) if origin == API and schedule.enabled else []
-        text = await self._aside(partial(_text_of, schedule))
+        text = json.dumps(await self._to_store(name, schedule))  # a grid needs its keys unsorted
         now = self._dispatcher.now_ms()
         await self._dispatcher.propose(c.PutSchedule(now, name, text, origin, schedule.due_after(now)))
         row = await self.row(name)
         return {**row, "warnings": warnings} if warnings else row
+
+    async def _to_store(self, name: str, schedule: Schedule) -> dict[str, Any]:
+        """The schedule with its credentials sealed for the user of its runs. Raises InvalidInput or Refused."""
+        body = await self._aside(partial(schedule.model_dump, mode="json", exclude_unset=True))
+        if not await self._aside(partial(sealing.has_clear_credentials, body["job"])):
+            return body
+        if (sealer := await sealer_of(self._dispatcher)) is not None:
+            seal = sealer.for_user(schedule.job.user or _user_of(name))
+            body["job"] |= await self._aside(partial(sealing.sealed_fields, body["job"], seal))
+            await self._aside(partial(validated, Schedule, body))  # sealed values are longer
+        return body
 
     async def _check(self, name: str, schedule: Schedule) -> list[str]:
         """Checks the job like a submission, and returns the warnings. Raises InvalidInput or Refused."""
@@ -130,7 +143,7 @@ class Scheduler:
             self._dispatcher.now_ms(),
             batch=False,
             nodes=list(self._dispatcher.nodes()),
-            user=f"schedule {name}",
+            user=_user_of(name),
             indirect=True,
             by="user" if self._is_users_own(name, schedule) else "recurring",
             definition_version=self._dispatcher.definition_version,
@@ -152,7 +165,7 @@ class Scheduler:
         ((job,), _) = submission.finish(files=await self._dispatcher.submitter.versions_of(submission))
         if job.unique_key is None and not schedule.overlap:
             job = job._replace(unique_key=f"schedule:{name}")
-        return job
+        return (await job_credentials.sealed(self._dispatcher, self._dispatcher.submitter.validator, (job,)))[0]
 
     async def follow_definition(self) -> None:
         """Calls `sync` once for each definition and term, and after an upgrade. A follower only updates its kinds."""
@@ -173,14 +186,15 @@ class Scheduler:
         for name, schedule in from_file.items():
             body = schedule.model_dump(mode="json", exclude_unset=True)
             known = existing.get(name)
-            if known is None or known["origin"] != FILE or not _is_same(known["schedule"], body):
-                try:
+            try:
+                stored = await self._to_store(name, schedule)
+                if known is None or known["origin"] != FILE or not _is_same(known["schedule"], stored):
                     await self.put(name, body, origin=FILE)
-                except (InvalidInput, Refused) as error:
-                    if isinstance(error, Refused) and error.status >= 500:
-                        raise  # no leader accepted it; the next iteration retries
-                    self._skipped[name] = f"schedule {name} of jobs.yaml is skipped: {error}"
-                    log.error("%s", self._skipped[name])  # the others continue
+            except (InvalidInput, Refused) as error:
+                if isinstance(error, Refused) and error.status >= 500:
+                    raise  # no leader accepted it; the next iteration retries
+                self._skipped[name] = f"schedule {name} of jobs.yaml is skipped: {error}"
+                log.error("%s", self._skipped[name])  # the others continue
         for name, row in existing.items():
             if row["origin"] == FILE and name not in from_file:
                 await self.drop(name, origin=FILE)
@@ -244,8 +258,9 @@ def _corrections(now: int, reader: QueueReader) -> list[c.RunSchedule]:
     return commands
 
 
-def _text_of(schedule: Schedule) -> str:
-    return json.dumps(schedule.model_dump(mode="json", exclude_unset=True))  # a grid needs its keys unsorted
+def _user_of(name: str) -> str:
+    """The user of a schedule's runs, unless its job names one."""
+    return f"schedule {name}"
 
 
 def _is_same(stored: Mapping[str, Any], body: Mapping[str, Any]) -> bool:

@@ -17,7 +17,8 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
-from coordination.leader.definitions import changes, checks, history, replacing
+from coordination.leader.credential_store import sealer_of
+from coordination.leader.definitions import changes, checks, credentials, history, replacing
 from coordination.leader.definitions.changes import DefinitionChange
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
@@ -88,6 +89,7 @@ class DefinitionApplier:
             if revert and not dry_run and (done := next((old for old in versions if old.key == revert.key), None)):
                 return await self._repeat(revert, done)
             kinds, about_folders = self._with_earlier_folders(kinds)
+            kinds = await self._sealed(kinds)
             plan = await self._plan(kinds, dry_run=dry_run, rejects_mistakes=revert is None)
             plan["warnings"][:0] = about_folders
             if list_files is not None:
@@ -146,6 +148,12 @@ class DefinitionApplier:
                 return [f"{file} has no effect while another node leads; p2pctl jobs apply changes the whole cluster"]
             await self._update_schedules()
             return [*_missing_folders(kinds), *map(str, await self._mistakes(kinds, required))]
+
+    async def _sealed(self, kinds: Kinds) -> Kinds:
+        run = self._dispatcher.submitter.validator.run
+        if await run(partial(credentials.has_credentials, kinds)) and (sealer := await sealer_of(self._dispatcher)):
+            return await run(partial(credentials.sealed, kinds, sealer.for_definition()))
+        return kinds
 
     async def _catch_up(self) -> None:
         self._dispatcher.check_leads()

@@ -9,8 +9,10 @@ from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from config.credentials import comparable
 from config.typed import Place, join
 from coordination.jobs.kinds import RETRY_FIELDS, Kinds
+from coordination.reads.masking import masked_texts
 from coordination.responses import says
 
 ROOT_DIGITS = 12
@@ -47,19 +49,18 @@ def _effect(kinds: Kinds) -> dict[str, Any]:
             kind[field] = None  # a value that is given is binding, even if it equals the default
         if uploaded := kinds.folders.get(kind["working_dir"]):
             kind["working_dir"] += f" (content {uploaded['working_dir'][:ROOT_DIGITS]})"
-            kind["links"] = uploaded.get("links", {})
-        else:
-            kind["links"] = {}
+        kind["links"], kind["env_files"] = ((uploaded or {}).get(field, {}) for field in ("links", "env_files"))
     return effect
 
 
 def _compare(old: Any, new: Any, place: Place) -> Iterator[DefinitionChange]:
     old_parts, new_parts = _parts(old), _parts(new)
     if old_parts is None or new_parts is None:
-        if json.dumps(old) == json.dumps(new):  # unlike ==, this distinguishes 1 from true
+        if comparable(json.dumps(old)) == comparable(json.dumps(new)):  # unlike ==, this distinguishes 1 from true
             return
         change: DefinitionChange = {"action": "change", "path": join(*place)}
-        yield change if place[-2] == "env" else {**change, "before": old, "after": new}
+        is_private = place[-2] in ("env", "env_files")
+        yield change if is_private else {**change, "before": masked_texts(old), "after": masked_texts(new)}
         return
     for key in old_parts | new_parts:
         if key not in old_parts:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from config.credentials import masked_text
 from config.typed import Place
 from coordination.jobs import kind_programs
 from coordination.jobs.job import JobSpec
@@ -12,7 +13,6 @@ from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.jobs.values.name_params import PLACEHOLDER
-from coordination.reads.masking import masked_text
 
 
 class NameRead(NamedTuple):

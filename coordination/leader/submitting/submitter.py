@@ -14,7 +14,7 @@ from coordination.jobs.values.indexes import parse
 from coordination.leader import ended_services, quota_rules, space_holds, trust_rules
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
-from coordination.leader.submitting import components, image_tags, named_files
+from coordination.leader.submitting import components, image_tags, job_credentials, named_files
 from coordination.leader.submitting.batches import laid_out, parts_of
 from coordination.leader.submitting.cache import CacheLookups, with_rerun_keys
 from coordination.leader.submitting.named_files import Found
@@ -81,6 +81,7 @@ class Submitter:
             submission.steps.warnings += await leader.ask(partial(check_shares, submission.shares))
         if check_quota:
             quota_rules.check_jobs(leader.rounds.planner.quotas, jobs, batch=batch)
+        jobs = await job_credentials.sealed(leader, self.validator, jobs, is_quick=is_quick)
         jobs, about_images = image_tags.prepared(leader, jobs)
         if (trust := leader.rounds.trust).restricts:
             submission.steps.warnings += trust_rules.warnings(trust, leader.rounds.planner.candidates, jobs)

@@ -24,7 +24,7 @@ from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import warnings as warning_table
 from coordination.reads.experiments.metrics import summaries_between
-from coordination.reads.masking import masked
+from coordination.reads.masking import masked_texts
 from coordination.reads.numbers import JobNumbers
 from coordination.responses import says
 
@@ -186,7 +186,7 @@ def _run(id: str, number: int, state: JobState, name: str | None, params: dict[s
         "restarted": False,
         "outputs": "none",
         "attempts": 0,
-        "params": masked({"params": params})["params"] if params and "@" in repr(params) else params or {},
+        "params": masked_texts(params) if params else {},
         "metrics": {},
         "duration_seconds": None,
         "gpu_hours": 0.0,

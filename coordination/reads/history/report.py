@@ -10,13 +10,13 @@ from functools import reduce
 from math import fsum
 from typing import Any, Protocol, cast
 
+from config.credentials import masked_text
 from coordination.queue.history import incidents, moments, subjects, totals
 from coordination.queue.history.steps import TIERS
 from coordination.queue.history.subjects import OTHERS, Subject
 from coordination.queue.history.totals import Totals
 from coordination.reads.history import response as r
 from coordination.reads.history.stored import HistoryReads, StoredPeriod
-from coordination.reads.masking import masked_text
 from coordination.wording import count, few
 
 

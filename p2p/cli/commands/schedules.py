@@ -64,7 +64,6 @@ def put(
     response = client.post("/schedules", {**body, **switches})
     for warning in response.get("warnings", ()):
         warn(terminal.plain(warning))
-    submission.hint_at_secrets([job], in_file=True)
     return CommandResult(response, show_queue.schedules({"schedules": [response]}))
 
 

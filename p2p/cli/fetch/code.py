@@ -42,6 +42,7 @@ def fetch_code(
     warnings += [
         f"{path} was a link to {to}, which was not uploaded" for path, to in spec.body.get("links", {}).items()
     ]
+    warnings += [f"{path} is private, and is not part of the code" for path in spec.body.get("env_files", ())]
     if landed.differing:
         warnings.append(f"not overwritten without --overwrite, because it differs: {differing(landed)}")
     for warning in warnings:

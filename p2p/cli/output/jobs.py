@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from coordination.causes import RETRY, broken_dependency_in, not_counted
 from coordination.findings import pending, received
-from coordination.jobs import outcome, provenance
+from coordination.jobs import outcome, provenance, sealing
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
 from coordination.jobs.received import AnyRecord
@@ -311,7 +311,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("params", _named(record.get("params"))),
         ("grid", grid_of(record)),
         ("env", _named(record.get("env"))),
-        ("secrets", " ".join(to if to == name else f"{to}={name}" for to, name in record.get("secrets", {}).items())),
+        ("secrets", _secrets(record.get("secrets", {}))),
         ("trusted only", "yes" if record.get("trusted_only") else None),
         ("confined", "yes" if record.get("unconfined_on") == [] else None),
         ("cwd", record.get("cwd")),
@@ -551,3 +551,8 @@ def _named(values: dict[str, Any] | None) -> str:
 
 def _when(at: float | None, now: float) -> str | None:
     return f"{clock(at)} ({age(now - at)})" if at else None
+
+
+def _secrets(secrets: Mapping[str, str]) -> str:
+    """The entry that stands for the job's credentials sets no variable."""
+    return " ".join(name if to in (name, sealing.VARIABLE) else f"{to}={name}" for to, name in secrets.items())

@@ -587,7 +587,6 @@ def submit_one(
         raise _as_written(error, spelled) from None
     submission.warn_about_missing_folder(client, [body], warn)
     submission.warn_about_open_ports([body], warn)
-    submission.hint_at_secrets([body, *others], warn)
     grid_options.print_seeds(client, [body], [response["id"]])
     submission.report_reuse([body], [response["id"]], [response.get("cached", False)])
     return [response["id"]], response
@@ -615,7 +614,6 @@ def _submit_file(
     jobs.sort(key=lambda job: job.step or 0)
     submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
-    submission.hint_at_secrets((job.body for job in jobs), in_file=True)
     jobs = [job for job in jobs if not submission.is_other_component(job.body)]
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
     names = [job.body.get("name") or "" for job in jobs if job.step is not None]

@@ -113,7 +113,7 @@ def launcher_of(command: Sequence[str]) -> list[str]:
 
 
 def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
-    """Inside a job, moves copies of that job's secrets from `env`, which is stored in clear, to `secrets`. A short
+    """Inside a job, moves copies of that job's secrets from `env`, which may be stored in clear, to `secrets`. A short
     value under another variable stays, because it may be equal by chance."""
     own = secret_names.by_variable(filter(None, os.environ.get(secret_names.VARIABLE, "").split(",")))
     for variable, value in list(body.get("env", {}).items()):
@@ -121,15 +121,6 @@ def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
         if name := next((own[source] for source in sources if source in own and os.environ.get(source) == value), None):
             body["env"] = {other: text for other, text in body["env"].items() if other != variable}
             body["secrets"] = {variable: name} | body.get("secrets", {})
-
-
-def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], warn: Warn = say, *, in_file: bool = False) -> None:
-    """Prints one line if a job that was accepted has a credential in its `env`."""
-    variables = (item for job in jobs for item in (job.get("env") or {}).items())
-    if name := next((name for name, value in variables if secret_names.is_credential(str(name), str(value))), None):
-        use = f"`secrets: [{name}]`" if in_file else f"--secret {name}"
-        hint = f"{name} looks like a credential and is stored in clear; use `p2pctl jobs secrets set {name}` and {use}"
-        warn(hint)
 
 
 def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: Iterable[bool]) -> None:

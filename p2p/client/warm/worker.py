@@ -194,7 +194,7 @@ class Worker:
         self._folder_checked, self._folder = checked
         version = self._client.folder_version(self._fields, self._folder)
         start = self._client.in_folder(version.fields)
-        is_same = all(start.get(name) == job.start.get(name) for name in ("working_dir", "cwd"))
+        is_same = all(start.get(name) == job.start.get(name) for name in ("working_dir", "env_files", "cwd"))
         return is_same and version.top == job.folder.top
 
     def _send_batch(self) -> None:

@@ -33,6 +33,7 @@ from p2p.worker import side_process
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
 from p2p.worker.reports.small_files import last_bytes, opened, write_new
+from p2p.worker.workspace import env_files
 
 FOLDERS, OPENED, COMPILED = "folders", "opened", "compiled"
 ACTIVATION_BYTES = 16 << 20
@@ -115,6 +116,7 @@ class Build:
         self._scratch.make_folder()
         act = self.job.act
         act(fill, self._project.tree, self._work, self._files.store.copy_object)
+        act(env_files.write, self._work, self.job.spec.env_files)
         before = dict(act(capture.stamps, self._work))
         base()
         if inputs is not None:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 import msgpack
 
+from coordination.jobs import sealing
 from coordination.jobs.cache_keys import TRACE_VARIABLE
 from coordination.jobs.limits import INPUT_MODE
 from p2p.features.containers.launch import image_of
@@ -46,7 +47,9 @@ class EnvironmentReuse:
         spec, names = job.spec, list(map(os.fsdecode, recipe.defined_by))
         values = {name: text for name, text in spec.env.items() if name not in (TRACE_VARIABLE, INPUT_MODE)}
         if job.secrets is not None:
-            values |= {name: f"secret {secret} {job.secrets.version}" for name, secret in spec.secrets.items()}
+            named = sealing.named_secrets(spec.secrets)
+            values |= {name: f"secret {secret} {job.secrets.version}" for name, secret in named.items()}
+        values |= {f"./{path}": content for path, content in spec.env_files.items()}  # a build may load their variables
         self.variables = digest(sorted(values.items()))
         self._is_exact = False
         if recipe.tool is Tool.UV:

@@ -87,7 +87,7 @@ class Scratch:
             cwd=cwd,
             log=self._folder / LOG,
             seconds=seconds,
-            secrets=[] if job.secrets is None else list(job.secrets.values.values()),
+            secrets=job.masked_values,
             memory_mb=memory_mb and memory_mb + TRACER_MB,
         )
 

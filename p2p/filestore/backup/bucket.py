@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from config.atomic_files import write_private
-from config.urls import without_passwords
+from config.credentials import masked_text
 from p2p.filestore.backup.parallel import in_parallel
 from p2p.filestore.drivers import missing_driver_message
 from p2p.filestore.remote_fetch import shown
@@ -155,7 +155,7 @@ class _Remote:
         except BucketError:
             raise
         except Exception as error:  # each driver has its own exceptions
-            raise BucketError(without_passwords(f"{self.name}: {type(error).__name__}: {error}")) from None
+            raise BucketError(masked_text(f"{self.name}: {type(error).__name__}: {error}", is_url=True)) from None
         finally:
             self.responded_at = time.monotonic()
 

@@ -9,6 +9,7 @@ import json
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from config.credentials import masked_text
 from coordination.alert_catalogue import NO_LEADER, NODE_DEAD, SEVERITIES, SHARED
 from coordination.alerts import AlertBook, StandingAlert
 from coordination.leader.dispatcher import Dispatcher
@@ -16,7 +17,6 @@ from coordination.leader.monitoring.failing_work import WorkFailure
 from coordination.leader.monitoring.takeover import REPORTS_SECONDS
 from coordination.leader.node_maintenance import AUTOMATIC, LEAVING
 from coordination.queue.commands import Trouble
-from coordination.reads.masking import masked_text
 from coordination.reads.reader import QueueReader
 
 ALERT, FAILING, PAUSE, CORDON, NODE_LOST = "alert", "failing", "pause", "cordon", "node_lost"

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -38,6 +38,7 @@ class WorkingDir:
         self.links = outside_links.find(top, self.chosen.links)
         self._not_sent = UnsentFiles(top, self.chosen)
         self._withheld: list[bytes] = []
+        self.env_files: dict[str, str] = {}  # as in a job. Like `links`, they are chosen, but are not in the tree
         self._outputs: list[str] = []  # that are left out, and are more than an empty directory
         self.project: ProjectManifest | None = None  # if it is set, it is uploaded too, with the times of the files
         self.earlier_runs: Sequence[EarlierRun] = ()  # of a component that continues them
@@ -46,8 +47,14 @@ class WorkingDir:
         self.on_cluster: Callable[[], Collection[bytes]] | None = None
 
     def withhold_credentials(self, token: str | None) -> None:
-        """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
-        if found := [path for path in self._credentials(token) if path not in self.chosen.included]:
+        """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses.
+        Then reads the ``.env`` files, which go with the jobs instead of the upload."""
+        self._withhold(self._credentials(token))
+        self.env_files, others = credentials.read_env_files(self.top, self.chosen.sizes)
+        self._withhold(others)
+
+    def _withhold(self, paths: list[bytes]) -> None:
+        if found := [path for path in paths if path not in self.chosen.included]:
             self._omit(found, CREDENTIAL)
             self._withheld += found
 
@@ -82,16 +89,16 @@ class WorkingDir:
         chosen = self.chosen
         for path in found:
             del chosen.sizes[path]
-        names = [os.fsdecode(path) for path in found]
-        emptied = {name.rpartition("/")[0] for name in names} - folders_above(map(os.fsdecode, chosen.sizes)) - {""}
+        emptied = _emptied(map(os.fsdecode, found), chosen.sizes)
         chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
         chosen.files -= len(found)
 
     @property
     def paths(self) -> list[bytes]:
         """The paths that make up the tree."""
-        links = set(map(os.fsencode, self.links))
-        return [path for path in self.chosen.sizes if path not in links]
+        others = set(map(os.fsencode, [*self.links, *self.env_files]))
+        paths = [path for path in self.chosen.sizes if path not in others]
+        return [*paths, *map(os.fsencode, _emptied(self.env_files, paths))]
 
     def has(self, place: str) -> bool:
         """Whether a job can start there, as far as that is known before its placeholders are filled."""
@@ -120,7 +127,7 @@ class WorkingDir:
 
     def notices(self) -> list[str]:
         """One line each, where it applies, about large ignored files and Git LFS pointers, credentials,
-        declared outputs, ``.env`` files and links."""
+        declared outputs and links."""
         lines = [self._not_sent.line()]
         if self._withheld:
             line = as_line(os.fsdecode(self._withheld[0]))
@@ -129,16 +136,6 @@ class WorkingDir:
         if self._outputs:
             line = as_line(self._outputs[0])
             lines.append(f"declared outputs not sent: {first_of(self._outputs)} (to send one, add {line} to {OWN})")
-        if dotenv := sorted(
-            path
-            for path, size in self.chosen.sizes.items()
-            if size and credentials.is_dotenv(path) and path not in self.chosen.included
-        ):
-            lines.append(
-                f"sent, and readable by every member and admin: {_named(dotenv)} "
-                f"(if it has keys, replace them, add it to {OWN} and use --secret; "
-                "`p2pctl jobs rm --inputs JOB` deletes that job's upload and outputs)"
-            )
         if self.links:
             named = first_of([f"{path} -> {target}" for path, target in self.links.items()])
             lines.append(f"kept as links, whose targets are not sent and must exist on the node: {named}")
@@ -154,12 +151,15 @@ class WorkingDir:
     def job_fields(self, root: str) -> dict[str, Any]:
         """The fields of a job that runs in this directory."""
         optional: dict[str, Any] = {"links": self.links, "not_sent": self._not_sent.job_field()}
+        optional["env_files"] = self.env_files
         optional["git"] = None if self.is_archived else git_state.state_of(self.top)
         return {"working_dir": root, **{name: value for name, value in optional.items() if value}}
 
 
-def _named(paths: list[bytes]) -> str:
-    return first_of([shown(path) for path in paths])
+def _emptied(removed: Iterable[str], remaining: Iterable[bytes]) -> set[str]:
+    """The folders of the `removed` files in which nothing remains."""
+    folders = {path.rpartition("/")[0] for path in removed} - {""}
+    return folders and folders - folders_above(map(os.fsdecode, remaining))
 
 
 def _step_outputs(top: Path, chosen: Chosen, steps: Sequence[Mapping[str, Any]]) -> dict[str, list[bytes]]:

@@ -326,8 +326,14 @@ _REFUSALS = _listed(
 )
 _JOBS = _listed("jobs", lambda jobs: [*jobs.values()], lambda jobs: {(job["id"], job["attempt"]): job for job in jobs})
 _SECRETS = _Response(
-    lambda found: {"values": list(found.values.items()), "version": found.version},
-    lambda response, _: SecretValues(dict(response["values"]), response["version"]),
+    lambda found: {
+        "values": list(found.values.items()),
+        "version": found.version,
+        "credentials": list(found.credentials.items()),
+    },
+    lambda response, _: SecretValues(
+        dict(response["values"]), response["version"], dict(response.get("credentials", ()))
+    ),
     ("values",),
 )
 _ABSENCES = _listed(

@@ -20,6 +20,7 @@ from p2p.runner.masking import Mask
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.attempt import unsealing
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import NO_MASK, Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
@@ -42,11 +43,14 @@ class JobSecrets:
         self._node, self._dispatcher, self._runner, self._until_answered = node, dispatcher, runner, until_answered
 
     async def fetch(self, job: LocalJob) -> None:
-        """Sets the job's `secrets` and `mask`. Waits for a leader. Raises CannotStart."""
+        """Sets the job's `secrets` and `mask`, and unseals its spec. Waits for a leader. Raises CannotStart."""
         found = await self._until_answered(lambda: self._ask(job))
         if isinstance(found, Refused):
             raise CannotStart(found.detail, SECRET_MISSING if found.status == 404 else "stale")
-        job.secrets, job.mask = found, Mask(found.values.values())
+        job.masked_values = _to_mask(job.spec, found)
+        job.secrets, job.mask = found, Mask(job.masked_values)
+        if found.credentials:
+            unsealing.unseal(job.spec, found.credentials)
 
     async def recall(self, key: Key, spec: ClaimedSpec | None) -> Mask:
         """The mask of an attempt that was started before this node's restart. The leader has no `spec` of a
@@ -56,7 +60,7 @@ class JobSecrets:
         mask = Mask(await self._runner.secrets(key))
         if not mask and spec is not None:  # the runner was restarted too
             with suppress(Refused, OutcomeUnknown):
-                mask = Mask((await self._dispatcher.secrets_of(*key, self._node)).values.values())
+                mask = Mask(_to_mask(spec, await self._dispatcher.secrets_of(*key, self._node)))
         return mask
 
     async def _ask(self, job: LocalJob) -> SecretValues | Refused:
@@ -67,6 +71,10 @@ class JobSecrets:
             if error.status in (404, 409):
                 return error
             raise
+
+
+def _to_mask(spec: ClaimedSpec, found: SecretValues) -> tuple[str, ...]:
+    return (*found.values.values(), *unsealing.to_mask(spec, found.credentials))
 
 
 def mask_report_files(job: LocalJob) -> None:

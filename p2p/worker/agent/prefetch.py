@@ -31,6 +31,7 @@ from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
+from p2p.worker.attempt import unsealing
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
@@ -178,7 +179,8 @@ class Prefetcher(AttemptHook):
                 await self._withdraw(job_id)
 
     def _new(self, hint: Hint) -> Prefetch:
-        job = self._allocations.local_job(hint.job["id"], hint.job["attempt"], ClaimedSpec(hint.job))
+        spec = ClaimedSpec(unsealing.without_sealed(hint.job))
+        job = self._allocations.local_job(hint.job["id"], hint.job["attempt"], spec)
         return Prefetch(self._files, self._space, hint, job)
 
     async def _withdraw(self, job_id: str) -> None:

@@ -106,6 +106,7 @@ class ClaimedSpec(SentFields):
     confined_because: str = ""  # any reason besides its owner's role; it then cannot use the cluster
     recurring: bool = False  # the populator, a loop or a schedule has submitted it, from jobs.yaml
     kept: Kept | None = None  # with `WRITTEN`, its `output_paths` here are the whole directory
+    stored_urls: Mapping[str, str] = MappingProxyType({})  # as the leader knows its URL inputs; see `unsealing`
     # Only with a claim:
     gang: Gang | None = None
     earlier_may_run: bool = False  # it has a `cwd`, and no worker has reported the exit of an earlier attempt

@@ -97,7 +97,8 @@ class LocalJob:
     confinement: UserConfinement | None = None  # of a job that is `spec.confined`
     reach: Reach | None = None  # of a job that is `spec.confined`; the node accesses nothing else on its behalf
     secrets: SecretValues | None = None  # once the leader has sent them
-    mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
+    masked_values: Sequence[str] = field(default=(), repr=False)  # its secrets, and some of its credentials
+    mask: Mask = NO_MASK  # of those values, for everything that the node reads from the job
     phase: Phase = Phase.CLAIMED  # changed only by `enter`
     doing: str = ""  # the step of its preparation, such as "running its setup"
     started_ms: int | None = None  # of its main process

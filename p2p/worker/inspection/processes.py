@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, NamedTuple, get_args
 
+from config.credentials import masked_text
 from p2p.runner.containers.record import KEEPER_NAME
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.linux.processes import Stat
@@ -67,9 +68,9 @@ def sample_of(stat: Stat) -> ProcessSample:
 
 
 def command_of(stat: Stat) -> str:
-    """The command line without the program's directory, or only the name of a process that has exited."""
+    """The command line without the program's directory and URLs' credentials, or the name of an exited process."""
     program, space, arguments = processes.command_of(stat.pid, COMMAND_BYTES).partition(" ")
-    return f"{program.rpartition('/')[2]}{space}{arguments}" or processes.name_of(stat.pid)
+    return masked_text(f"{program.rpartition('/')[2]}{space}{arguments}") or processes.name_of(stat.pid)
 
 
 class Idle(NamedTuple):

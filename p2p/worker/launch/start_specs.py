@@ -12,8 +12,9 @@ from pathlib import Path
 
 from config import secret_names, submitter
 from config.atomic_files import write_atomically
+from config.credentials import without_sealed
 from config.settings import WorkerSettings
-from coordination.jobs import provenance
+from coordination.jobs import provenance, sealing
 from coordination.jobs.values import resume_arguments, start_paths
 from coordination.jobs.values import slurm as slurm_spec
 from coordination.jobs.values.image_paths import follows_docker
@@ -125,7 +126,7 @@ class StartSpecs:
             signal_group=spec.signal == "group",
             folders=(OUTPUTS, CHECKPOINTS),
             bare=not spec.folder,
-            secrets=() if job.secrets is None else tuple(job.secrets.values.values()),
+            secrets=job.masked_values,
             container=container,
             confinement=policy,
             piped_logs=spec.piped_logs,
@@ -174,8 +175,8 @@ class StartSpecs:
             "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",
             "P2P_URL": self._url,
         }
-        if job.secrets is not None:
-            names = ",".join(map("=".join, spec.secrets.items()))
+        if job.secrets is not None and job.secrets.values:
+            names = ",".join(map("=".join, sealing.named_secrets(spec.secrets).items()))
             env |= {**job.secrets.values, secret_names.VARIABLE: names}
         if spec.number:
             env["P2P_JOB_NUMBER"] = str(spec.number)
@@ -301,4 +302,4 @@ def _source_environment(sources: Mapping[str, InputSpec]) -> dict[str, str]:
         for name, value in params.items():
             text = value if isinstance(value, str) else json.dumps(value)
             env[f"P2P_BEST_PARAM_{re.sub('[^A-Z0-9]', '_', name.upper())}"] = text
-    return env
+    return {name: without_sealed(text) for name, text in env.items()}

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from config.credentials import masked_text
 from coordination import job_warnings
 from coordination.causes import (
     DISK_QUOTA,
@@ -21,7 +22,6 @@ from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
-from coordination.reads.masking import masked_text
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs

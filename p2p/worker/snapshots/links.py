@@ -72,7 +72,10 @@ class JobLinks:
 
     def user_has(self, location: bytes) -> bool:
         """Whether it is as ``p2pctl run`` has uploaded it, so that a link to it works in the user's project too."""
-        uploaded_ns = self._uploaded_times.get(location.removeprefix(self._work + b"/"))
+        path = location.removeprefix(self._work + b"/")
+        if os.fsdecode(path) in self._job.spec.env_files:
+            return True
+        uploaded_ns = self._uploaded_times.get(path)
         return uploaded_ns is not None and os.path.lexists(location) and os.lstat(location).st_mtime_ns == uploaded_ns
 
     @cached_property

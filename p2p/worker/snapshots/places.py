@@ -81,7 +81,8 @@ class SnapshotPlaces:
         self.job, self.folder, self.is_in_image = job, job.folder, bool(job.spec.image_start)
         self.omitted = OmittedFiles(job)
         self._atimes: dict[bytes, dict[bytes, int]] = {}  # by prefix, as in `list_place`
-        others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
+        placed = (*job.spec.inputs, *job.spec.links, *job.spec.env_files)
+        others = [job.folder.parent, *(job.work / path for path in placed)]
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
         self._others = tuple(others)

@@ -148,10 +148,3 @@ def test_exception_of_a_function_call_is_masked(pair: Pair) -> None:
     client = Client(pair.leader.url, token=TOKEN, working_dir=None)
     with pytest.raises(KeyError, match=r"^'\*{17}'"):
         client.submit(lambda: {}[os.environ["KEY"]], secrets=["KEY"], user="ann", max_attempts=1).result()
-
-
-def test_credential_in_env_gets_a_hint(pair: Pair) -> None:
-    said = pair.p2pctl("submit", "--env", "MAX_TOKENS=5", "--env", "HF_TOKEN=hf_x", "--", "true")
-    assert said.id
-    assert said.err.count("\n") == 1
-    assert "--secret HF_TOKEN" in said.err

@@ -105,7 +105,8 @@ def test_every_field_survives_rerun_and_a_spec_file(node: NodeProcess, project: 
     `coordination.reads.specs` must then restore it."""
     bodies = examples(node, project)
     fields = {field.alias or name for name, field in JobSpec.model_fields.items()}
-    elsewhere = {"kind", "component"}  # see `test_specs`, and `test_components` for a field that needs a batch
+    # See `test_specs`, `test_components` for a field that needs a batch, and `test_credentials` for a private one.
+    elsewhere = {"kind", "component", "env_files"}
     assert fields - {name for body in bodies for name in body} == NOT_REPEATED | elsewhere
     for body in bodies:
         first = node.submit(**body)

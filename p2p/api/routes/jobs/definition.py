@@ -12,9 +12,10 @@ from pydantic import Field, create_model
 
 from coordination.errors import InvalidInput
 from coordination.http.link import BYTES
-from coordination.jobs import kind_programs
+from coordination.jobs import kind_programs, sealing
 from coordination.jobs.field_types import Root, StrictModel, Text, Whole
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
+from coordination.leader import credential_store
 from coordination.leader.definitions import history
 from coordination.leader.definitions.applying import DefinitionPlan, Revert
 from coordination.leader.definitions.history import DefinitionHistory
@@ -42,7 +43,7 @@ UploadedFolder: Any = create_model(
     __base__=StrictModel,
     __doc__="The fields of a job that runs in an uploaded folder.",
     working_dir=(Root, Field(description="root of the uploaded tree")),
-    **kind_programs.declarations(("links", "not_sent", "git")),
+    **kind_programs.declarations(("links", "not_sent", "env_files", "git")),
 )
 
 
@@ -83,6 +84,8 @@ async def show(request: web.Request) -> web.Response:
     text, version = (applied.text, applied.version) if applied else (definitions.from_file.text, 0)
     if (wanted := EARLIER.of(request)) is not None:
         text, version = history.find(await definitions.versions(), wanted).text, wanted
+    clear = await credential_store.unseal(context(request).dispatcher, None, sealing.sealed_values_in(text))
+    text = sealing.unsealed(text, clear)
     return web.Response(text=text, headers={VERSION.name: str(version), "X-Content-Type-Options": "nosniff"})
 
 

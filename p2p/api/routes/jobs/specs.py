@@ -8,9 +8,11 @@ from aiohttp import web
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
+from coordination.jobs import sealing
 from coordination.jobs.records import ImageFields
+from coordination.leader import credential_store
 from coordination.reads import specs
-from coordination.reads.masking import masked_body
+from coordination.reads.masking import masked_body, without_sealed_values
 from coordination.reads.reader import QueueReader
 from coordination.responses import AsOf, says
 from p2p.api.routes.jobs.records import JOB
@@ -44,7 +46,10 @@ async def spec(request: web.Request) -> Json[SpecOfJob]:
     stored, owner = await node_context.dispatcher.ask(lambda reader: _read(reader, id))
     body, hidden = specs.body_of(stored, node_context.dispatcher.kinds), list[str]()
     caller = CALLER.get()
-    if not (unmasked and (caller.via in ("local", "cluster") or (caller.via == "token" and caller.name == owner))):
+    if unmasked and (caller.via in ("local", "cluster") or (caller.via == "token" and caller.name == owner)):
+        clear = await credential_store.unseal(node_context.dispatcher, owner, sealing.sealed_values(body))
+        body, hidden = without_sealed_values(body | sealing.unsealed_fields(body, clear))
+    else:
         body, hidden = masked_body(body, owner)
     found: SpecOfJob = {
         "id": id,

@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from config import secret_names
+from config import credentials
 from coordination.jobs.limits import ENV_NAME, RESERVED_ENV
 
 # These describe the machine or the session, or the job gets values of its own.
@@ -26,15 +26,7 @@ _OF_MACHINE = re.compile(
 )
 # A job's own launcher sets some of them, and a program may use the same name for a setting: TEMP=0.7, RANK=8.
 _ALSO_SETTINGS = frozenset({"TEMP", "TMP", "RANK"})
-_NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
 _SHORT_WORD = re.compile(r"(?!.*[A-Za-z0-9]{16})[\w.,+-]{0,24}")
-_MAY_BE_CREDENTIAL = re.compile(
-    r"((^|_)(AUTH|PAT|PIN|OTP|SALT|DSN)|KEY|TOKEN|SECRETS?|PWD?|(?<!BY)PASS(WD|WORD|PHRASE|CODE)?|CREDS?|CREDENTIALS?"
-    r"|COOKIE|WEBHOOK)(_|\d*$)",
-    re.IGNORECASE,
-)
-_KNOWN_TOKEN = re.compile(r"(sk-|hf_|gh[pousr]_|github_pat_|glpat-|xox[a-z]-|p2p_|AKIA|ASIA|AIza|eyJ)[\w.-]{16,}")
-_RANDOM = re.compile(r"(?!/)(?=.*\d).*[A-Za-z0-9]{16}")
 
 
 class ShellVariables(NamedTuple):
@@ -66,17 +58,16 @@ def classify(
 
 def is_plain(name: str, value: str) -> bool:
     """Whether the value is a number or a short word that anyone may see."""
-    if _MAY_BE_CREDENTIAL.search(name):
+    if credentials.SUSPECT_NAME.search(name):
         return value.lower() in ("", "0", "1", "true", "false")
-    return bool(_SHORT_WORD.fullmatch(value) or _NUMBER.fullmatch(value))
+    return bool(_SHORT_WORD.fullmatch(value) or credentials.NUMBER.fullmatch(value))
 
 
 def _is_of_machine(name: str, shell: Mapping[str, str]) -> bool:
     if name in _ALSO_SETTINGS:
-        return not _NUMBER.fullmatch(shell[name]) or "WORLD_SIZE" in shell
+        return not credentials.NUMBER.fullmatch(shell[name]) or "WORLD_SIZE" in shell
     return _OF_MACHINE.fullmatch(name) is not None
 
 
 def _is_credential(name: str, value: str) -> bool:
-    is_random = _MAY_BE_CREDENTIAL.search(name) and _RANDOM.match(value)
-    return bool(secret_names.is_credential(name, value) or is_random or _KNOWN_TOKEN.fullmatch(value))
+    return credentials.is_in_variable(name, value) or bool(credentials.in_urls(value))

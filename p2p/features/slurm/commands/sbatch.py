@@ -22,7 +22,7 @@ from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_outputs
+from p2p.cli.submit.submission import MAX_STDIN_BYTES, warn_about_outputs
 from p2p.features.slurm.commands import options, script
 from p2p.features.slurm.commands.options import GivenOptions, JobOptions
 from p2p.features.slurm.commands.request import request_of
@@ -151,9 +151,7 @@ def _submit(
     if warning := exposure.warning([body]):
         say(warning)
     warn_about_outputs([body])
-    response = _submit_with_mail(client, body) if "notify" in body else submit(client, body)
-    hint_at_secrets([{"env": body["slurm"]["environment"]}])
-    return response
+    return _submit_with_mail(client, body) if "notify" in body else submit(client, body)
 
 
 def _submit_with_mail(client: CliClient, body: dict[str, Any]) -> Submitted:

@@ -18,7 +18,7 @@ async def ask_leader(call: PinCall, job: LocalJob, url: str, found: UrlPin | Non
 
     async def ask() -> UrlPin | None:
         try:
-            return await call(job.id, job.attempt, url, found)
+            return await call(job.id, job.attempt, job.spec.stored_urls.get(url, url), found)
         except Refused as error:
             if error.status == 404:  # a leader of 0.6.0 pins nothing
                 return None

@@ -51,7 +51,7 @@ from p2p.worker.folders import overlays
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.snapshots import project_manifest, uploaded_project, volume
 from p2p.worker.snapshots.restore import read_object
-from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
+from p2p.worker.workspace import env_files, ignored_copies, input_notes, mount_rules
 from p2p.worker.workspace.input_notes import InputNotes
 
 log = logging.getLogger(__name__)
@@ -193,8 +193,10 @@ class WorkFolders:
             with acting(job.user):
                 work.mkdir()
             return
-        with store.using(root) as tree, placing(job, ""):
+        with store.using(root) as tree, placing(job, "", PathBlocked):
             job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
+            if job.spec.env_files:
+                job.act(env_files.write, work, job.spec.env_files)
             self._set_times(job)
             if job.spec.project and (job.folder / uploaded_project.FILE).exists():
                 job.act(volume.check_upload, job, tree)

@@ -146,10 +146,10 @@ def _results(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
 
 
 def _excluded(job: LocalJob) -> set[bytes]:
-    """The paths of inputs, declared outputs and followed folders."""
+    """The paths of inputs, ``.env`` files, declared outputs and followed folders."""
     if keeps_project(job):
         return {b""}
-    inputs, declared = job.spec.inputs, [*job.spec.output_paths, *job.spec.follows]
+    inputs, declared = [*job.spec.inputs, *job.spec.env_files], [*job.spec.output_paths, *job.spec.follows]
     start = start_folder(job) or b"."
     declared = [
         os.path.relpath(image_layout.on_host(job, path), job.cwd) if path[0] == "/" else path for path in declared

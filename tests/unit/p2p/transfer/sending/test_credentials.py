@@ -1,5 +1,6 @@
 """Credentials in a working directory, and in the project's own checkout."""
 
+import base64
 import subprocess
 from pathlib import Path
 
@@ -28,6 +29,10 @@ def prepared(top, files):
 @pytest.mark.parametrize(
     ("path", "content"),
     [
+        (".npmrc", b"//registry.npmjs.org/:_authToken=made-up"),
+        (".s3cfg", b"secret_key = made-up"),
+        ("kaggle.json", b'{"key": "made-up"}'),
+        (".huggingface/token", b"made-up"),
         (".ssh/id_ed25519", pem("OPENSSH PRIVATE KEY")),
         ("deploy", pem("RSA PRIVATE KEY").replace(b"\n", b"\r\n")),
         ("config/tls/ca.key", b"\xef\xbb\xbf" + pem("PRIVATE KEY")),
@@ -60,6 +65,7 @@ def test_similar_files_are_sent(tmp_path):
         "tokens.txt": b"the\nof\n",
         "test_keys.py": b'KEY = """\n' + pem("PRIVATE KEY") + b'"""',
         ".env.example": b"KEY=",
+        ".npmrc": b"legacy-peer-deps=true\n//registry.npmjs.org/:_authToken=${NPM_TOKEN}",
     }
     directory = prepared(tmp_path, files)
     assert set(directory.paths) == {path.encode() for path in files}
@@ -78,12 +84,18 @@ def test_large_directory_is_searched_only_at_the_top_and_by_name(tmp_path, monke
     assert directory.paths == [b"data/a.org"]
 
 
-@pytest.mark.parametrize("name", [".env", ".envrc", "prod.env"])
-def test_dotenv_is_sent_with_a_notice_until_it_is_included(tmp_path, name):
-    directory = prepared(tmp_path, {name: b'KEY="\n' + pem("PRIVATE KEY") + b'"'})
-    (notice,) = directory.notices()
-    assert directory.paths == [name.encode()] and name in notice and "--secret" in notice
-    assert prepared(tmp_path, {".p2pignore": f"!{name}".encode()}).notices() == []
+@pytest.mark.parametrize("name", [".env", ".envrc", ".env.local", "prod.env"])
+def test_dotenv_goes_with_the_job_instead_of_the_upload(tmp_path, name):
+    content = b'KEY="\n' + pem("PRIVATE KEY") + b'"\xff'
+    directory = prepared(tmp_path, {f"conf/{name}": content, ".p2pignore": f"!/conf/{name}".encode()})
+    assert (sorted(directory.paths), directory.notices()) == ([b".p2pignore", b"conf"], [])
+    assert directory.job_fields("root")["env_files"] == {f"conf/{name}": base64.b64encode(content).decode()}
+
+
+def test_dotenv_files_beyond_the_limit_are_left_out_with_a_notice(tmp_path):
+    directory = prepared(tmp_path, {f"{n}.env": b"#" * credentials.MAX_BYTES for n in range(5)})
+    assert (directory.paths, len(directory.env_files)) == ([], 4)
+    assert "credentials not sent: 4.env" in directory.notices()[0]
 
 
 def test_checkout_ignores_the_credential_files_of_the_docs(tmp_path):

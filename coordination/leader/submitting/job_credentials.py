@@ -1,0 +1,72 @@
+"""Seals the credentials of new jobs before they enter the journal, and unseals them for their attempts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from config import json_text
+from coordination.errors import InvalidInput, Refused
+from coordination.jobs import sealing
+from coordination.jobs.features import NODE
+from coordination.jobs.lane import secrets_of, with_features, with_secrets
+from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.leader.core import LeaderCore
+from coordination.leader.credential_store import Sealer, sealer_of, unseal
+from coordination.leader.submitting.validator import Validator
+from coordination.queue import specs
+from coordination.queue.commands import NewJob
+
+
+async def sealed(
+    leader: LeaderCore, validator: Validator, jobs: tuple[NewJob, ...], *, is_quick: bool = False
+) -> tuple[NewJob, ...]:
+    """Raises InvalidInput and Refused."""
+    if not any(map(_may_have_credentials, jobs)):
+        return jobs
+    if not await validator.run(lambda: any(map(_has_credentials, jobs)), is_quick=is_quick):
+        return jobs
+    sealer = await sealer_of(leader)
+    return jobs if sealer is None else await validator.run(partial(_all_sealed, jobs, sealer), is_quick=is_quick)
+
+
+async def unsealed(leader: LeaderCore, id: str) -> dict[str, str]:
+    """A job's credentials by their sealed values. Raises Refused (404) if one cannot be decrypted."""
+    spec = json_text.read(await leader.ask(lambda reader: reader.stored.spec_of(id)) or b"{}")
+    wanted = sealing.sealed_values(spec)
+    clear = await unseal(leader, spec.get("user"), wanted)
+    if clear.keys() != wanted:
+        cause = "because they were stored under another cluster token or key file"
+        raise Refused(404, f"its credentials cannot be decrypted, {cause}; submit the job again")
+    return clear
+
+
+def _may_have_credentials(job: NewJob) -> bool:
+    """Saves parsing the specs of most jobs."""
+    spec = job.spec
+    return b"://" in spec or b'"env' in spec or b".sealed" in spec
+
+
+def _has_credentials(job: NewJob) -> bool:
+    """Those of a schedule or of the applied jobs.yaml are sealed already."""
+    if not _may_have_credentials(job):
+        return False
+    spec = json_text.read(job.spec)
+    return sealing.has_clear_credentials(spec) or (b".sealed" in job.spec and bool(sealing.sealed_values(spec)))
+
+
+def _all_sealed(jobs: Sequence[NewJob], sealer: Sealer) -> tuple[NewJob, ...]:
+    return tuple(_sealed(job, sealer) if _may_have_credentials(job) else job for job in jobs)
+
+
+def _sealed(job: NewJob, sealer: Sealer) -> NewJob:
+    spec = json_text.read(job.spec)
+    changes = sealing.sealed_fields(spec, sealer.for_user(spec.get("user")))
+    if not changes and not sealing.sealed_values(spec):
+        return job
+    changes["secrets"] = {**spec.get("secrets", {}), sealing.VARIABLE: sealing.SECRET}
+    encoded = specs.changed(job.spec, changes)
+    if len(encoded) > 2 * MAX_JOB_BYTES:
+        raise InvalidInput("", f"a job is too large once its credentials are encrypted: {len(encoded):,} bytes")
+    lane = with_secrets(with_features(job.requires, {NODE}), {*secrets_of(job.requires), sealing.SECRET})
+    return job._replace(spec=encoded, requires=lane)

@@ -1,0 +1,42 @@
+"""Gives an attempt its credentials back, and chooses those that are masked in its output (`config.credentials`)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+from urllib.parse import unquote
+
+from config import credentials
+from coordination.jobs import sealing
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.workspace import env_files
+
+_LINE_BREAK = re.compile(r"[\r\n]|\\n")
+
+
+def unseal(spec: ClaimedSpec, clear: Mapping[str, str]) -> None:
+    """`clear` has the credentials by their sealed values. The spec's values are replaced, because jobs share them."""
+    urls = (given["url"] for given in spec.inputs.values() if "url" in given)
+    spec.stored_urls = {sealing.unsealed(url, clear): url for url in urls}
+    vars(spec).update(sealing.unsealed_fields(vars(spec), clear))
+
+
+def to_mask(spec: ClaimedSpec, clear: Mapping[str, str]) -> list[str]:
+    """For a spec that is still sealed. Each line counts alone, because a `Mask` would hide shorter ones too."""
+    files = set(spec.env_files.values())
+    values: set[str] = set()
+    for sealed, value in clear.items():
+        found: Iterable[str] = env_files.credentials_in(value) if sealed in files else (value, unquote(value))
+        values.update(line.strip() for text in found for line in _LINE_BREAK.split(text))
+    return sorted(filter(credentials.may_be_masked, values))
+
+
+def without_sealed(job: Mapping[str, Any]) -> dict[str, Any]:
+    """A job for a prefetch, which gets no credentials, and must not send sealed values to a server in their place."""
+    kept = {
+        field: {key: value for key, value in job[field].items() if not sealing.sealed_values_in(str(value))}
+        for field in ("env", "env_files", "inputs")
+        if job.get(field)
+    }
+    return {**job, **kept}

@@ -1,0 +1,152 @@
+"""Credentials in variables, URLs and ``.env`` files reach their jobs, and are in no response, log, database or backup."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.access.test_secrets import VALUE, Pair
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, wait_until
+
+DOTENV = f"DEBUG=4096\r\nOPENAI_API_KEY='{VALUE}' # \xff {{array_index}}\n".encode("latin-1")
+
+
+def digest(data: str | bytes) -> str:
+    """What ``sha256sum`` prints for its input. Jobs print that in place of a value, which would be masked."""
+    return hashlib.sha256(data.encode() if isinstance(data, str) else data).hexdigest() + "  -\n"
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    with ClusterProcesses(tmp_path_factory.mktemp("credentials"), 0, flags=["--no-populate"]) as cluster:
+        yield Pair(cluster)
+
+
+def assert_stored_nowhere(pair: Pair) -> None:
+    """Only the directory of a job has its ``.env`` file."""
+    assert [path for path in pair.files_with_value() if path.name != ".env"] == []
+
+
+@pytest.fixture
+def server() -> Iterator[str]:
+    """Responds with the path and query of the request."""
+
+    class Echo(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200 if VALUE in self.path else 403)
+            self.send_header("Content-Length", "4")
+            self.end_headers()
+            self.wfile.write(b"data")
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Echo) as listening:
+        threading.Thread(target=listening.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{listening.server_port}"
+        listening.shutdown()
+
+
+def test_variable_and_urls_reach_the_job_and_no_page(pair: Pair, server: str, tmp_path: Path) -> None:
+    script = f"""cat a; printf %s "$WANDB_API_KEY $1" | sha256sum; echo loss 0.40961 $MAX_TOKEN; mkfifo {tmp_path}/go
+        sh -c 'read x < {tmp_path}/go; :' $WANDB_API_KEY $1; echo "Error: key $WANDB_API_KEY rejected" >&2; exit 1"""
+    job = pair.submit(
+        "",
+        command=["sh", "-c", script, "sh", "postgres://u:short-one@db/x"],
+        secrets=[],
+        env={"WANDB_API_KEY": VALUE, "MAX_TOKEN": "4096"},
+        inputs={"a": f"{server}/a?X-Amz-Signature={VALUE}x&v=1"},
+        max_attempts=1,
+    )
+    wait_until((tmp_path / "go").exists)
+    wait_until(lambda: "go; : *** postgres://u:***@db/x" in pair.get(f"/jobs/{job}/processes"))
+    (tmp_path / "go").write_text("\n")
+    record = pair.leader.wait_for(job, "failed", "completed")
+    assert "Error: key *** rejected" in record["error"]
+    assert record["inputs"]["a"]["url"] == f"{server}/a?X-Amz-Signature=***&v=1"
+    assert pair.get(f"/jobs/{job}/logs") == f"data{digest(f'{VALUE} postgres://u:short-one@db/x')}loss 0.40961 4096\n"
+    for path in ("/jobs", f"/jobs/{job}", f"/jobs/{job}/spec", "/work_queue/failures", "/work_queue/reasons"):
+        assert not any(text in pair.get(path) for text in ("short-one", "sealed"))
+    assert pair.p2pctl("cluster", "backup", pair.folder / "backup").code == 0
+    assert_stored_nowhere(pair)
+
+
+def test_dotenv_reaches_the_job_and_its_setup_but_no_other_member(pair: Pair, tmp_path: Path) -> None:
+    (project := tmp_path / "project").mkdir()
+    (project / ".env").write_bytes(DOTENV)
+    (project / "link").symlink_to(".env")
+    script = "cat built; sha256sum < .env; grep -ao 'OPENAI.* #' link; echo CHANGED=1 >> .env; ln -s .env new; : > made"
+    said = pair.p2pctl("run", "--setup", "sha256sum < .env > built", "--", "sh", "-c", script, cwd=project)
+    assert (said.code, said.out) == (0, f"{digest(DOTENV) * 2}OPENAI_API_KEY='***' #\n"), said.err
+    assert (project / ".env").read_bytes() == DOTENV and (project / "made").exists()
+    job = pair.leader.request("GET", "/jobs?limit=1")[1]["jobs"][0]
+    assert job["env_files"] == {".env": "***"}
+    assert pair.p2pctl("rerun", "--wait", job["id"], cwd=project).out.startswith(digest(DOTENV) * 2)
+
+    token = pair.p2pctl("cluster", "users", "add", "bob", "--role", "member").out.strip()
+    said = p2pctl("fetch", job["id"], tmp_path / "copy", "--code", via=pair.leader, P2P_TOKEN=token)
+    assert said.code == 0 and ".env is private" in said.err and not (tmp_path / "copy/.env").exists()
+    p2pctl("rerun", job["id"], via=pair.leader, P2P_TOKEN=token).refused(1, "only the owner", "env_files..env")
+    assert pair.p2pctl("cluster", "backup", pair.folder / "later").code == 0
+    assert_stored_nowhere(pair)
+    assert all("/work/" in str(path.resolve()) for path in pair.files_with_value())
+
+
+def test_grid_schedule_and_definition_pass_their_credentials_on(pair: Pair, tmp_path: Path) -> None:
+    printing = ["sh", "-c", 'printf %s "$1$HF_TOKEN" | sha256sum', "sh"]
+    url = f"https://u:{VALUE}&it's@host/a"
+    array = pair.submit("", command=[*printing, "{url}"], secrets=[], grid={"url": [url]})
+    assert pair.leader.wait_for(f"{array}.1", "completed")["name"] == "url=https://u:***@host/a"
+    assert pair.get(f"/jobs/{array}.1/logs") == digest(url)
+
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code/.env").write_bytes(DOTENV)
+    text = f"""kinds:
+  hello:
+    command: [sh, -c, 'printf %s "$0$HF_TOKEN" | sha256sum; sha256sum < .env', "https://u:{VALUE}@host"]
+    working_dir: code
+    env: {{HF_TOKEN: {VALUE}}}
+"""
+    (tmp_path / "jobs.yaml").write_text(text)
+    for _ in range(2):
+        assert pair.p2pctl("jobs", "apply", tmp_path / "jobs.yaml", "--json").json["version"] == 1
+    assert pair.leader.request("GET", "/definition")[1] == text
+    said = pair.p2pctl("submit", "--wait", "--kind", "hello")
+    assert said.out == digest(f"https://u:{VALUE}@host{VALUE}") + digest(DOTENV), said.err
+
+    job = {"command": printing, "env": {"HF_TOKEN": VALUE}, "name": "nightly"}
+    assert pair.leader.request("POST", "/schedules", {"name": "n", "cron": "* * * * *", "job": job})[0] in (200, 201)
+    assert "sealed" not in pair.get("/schedules")
+    pair.leader.shift_clock(61)
+    jobs = wait_until(
+        lambda: [job for job in pair.leader.request("GET", "/jobs")[1]["jobs"] if job["name"] == "nightly"]
+    )
+    pair.leader.wait_for(jobs[0]["id"], "completed")
+    assert pair.get(f"/jobs/{jobs[0]['id']}/logs") == digest(VALUE)
+    assert_stored_nowhere(pair)
+
+
+def test_cached_step_and_retry_survive_a_rotation_but_not_an_edit(pair: Pair) -> None:
+    def submit(value: str, key: str) -> dict[str, object]:
+        body = {"command": ["sh", "-c", "printf %s $HF_TOKEN | sha256sum"], "env": {"HF_TOKEN": value}, "cache": True}
+        return dict(pair.leader.request("POST", "/jobs", body, headers={"Idempotency-Key": key})[1])
+
+    first = submit(VALUE, "first")["id"]
+    assert submit(VALUE, "first")["id"] == first
+    pair.leader.wait_for(str(first), "completed")
+    failing = pair.submit("printf %s $HF_TOKEN | sha256sum; false", secrets=[], env={"HF_TOKEN": VALUE}, max_attempts=1)
+    pair.leader.wait_for(failing, "failed")
+    said = pair.p2pctl("cluster", "token", "rotate", "--yes")
+    assert said.code == 0, said.err
+    pair.leader.token = pair.worker.token = pair.token_file.read_text().strip()
+    assert submit(VALUE, "equal")["id"] == first
+    assert submit(VALUE + "2", "edited")["id"] != first
+    assert pair.p2pctl("retry", failing).code == 0
+    wait_until(lambda: (record := pair.leader.job(failing))["attempt"] == 2 and record["state"] == "failed")
+    assert pair.get(f"/jobs/{failing}/logs") == digest(VALUE)
