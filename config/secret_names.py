@@ -12,6 +12,9 @@ SHORTEST_MASKED = 4  # bytes, as in `p2p.runner.masking`
 MAX_PER_JOB = 16  # the kernel limits the size of a whole environment
 MAX_ENV_FILES, MAX_ENV_FILES_BYTES = 100, 256 << 10  # of one job
 VARIABLE = "P2P_SECRETS"  # in a job: its secrets as VARIABLE=NAME, separated by commas
+# A stored job that has credentials lists them as one more secret, so that the rules for secrets apply to it
+# (`coordination.jobs.sealing`). Neither text is valid in a submission.
+CREDENTIALS_VARIABLE, CREDENTIALS = "P2P_CREDENTIALS", "(credentials)"
 # Whole words only, because TOKENIZERS_PARALLELISM and MAX_TOKENS are not credentials.
 _CREDENTIAL = re.compile(
     r"(^|_)(TOKEN|SECRET|PASSWD|PASS|CREDENTIALS?|(API|ACCESS|SECRET|PRIVATE|OPENAI|WANDB)_?KEY)$|PASSWORD$",

@@ -122,6 +122,7 @@ class AnyRecord(_Sources, total=False):
     setup_depends: list[str]
     links: dict[str, str]
     not_sent: dict[str, list[str]]
+    env_files: dict[str, str]
     project: str | None
     git: GitState | None
     rerun_of: str | None

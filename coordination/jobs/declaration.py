@@ -51,6 +51,7 @@ class Declaration:
     per_request: bool = False  # the meaning depends on the time or the batch, so `similar_jobs` must not reuse it later
     needs: tuple[str, str] | None = None  # a field without which this one is rejected, and the message (see `job`)
     affects: Affects = Affects.RESULT
+    is_sealed: bool = False  # its texts may have credentials, which the leader encrypts (`coordination.jobs.sealing`)
     in_array: bool = False  # the record of an array shows it; the records of its members show all fields
     in_shell: bool = False  # a shell that reopens a finished job keeps it
     is_keyword: bool = True  # false if `p2p.Client` sets it itself, or has no use for it

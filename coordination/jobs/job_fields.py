@@ -97,6 +97,7 @@ class DeclaredFields(StrictModel, defer_build=True):
             in_array=True,
             is_keyword=False,
             is_plain=True,
+            is_sealed=True,
         )
     )
     params: dict[ShortWord, Scalar] = job_field(
@@ -108,6 +109,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         is_keyword=False,
         is_plain=True,
+        is_sealed=True,
     )
     requires: Requires | None = job_field(
         "resources that the job needs on each node",
@@ -218,6 +220,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_shell=True,
         about_job="environment variables; values that look like credentials are shown as ***",
         is_plain=True,
+        is_sealed=True,
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
         "names of secrets (`p2pctl jobs secrets`), by the environment variable that gets the value; "
@@ -355,6 +358,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_job=_SETUP,
         about_array=_SETUP,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     setup_depends: Annotated[list[DependencyPattern], BeforeValidator(one_or_many)] = job_field(
         "the files, directories and inputs that `setup` may read, as paths or patterns; by default the node finds out",
@@ -410,6 +414,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         is_keyword=False,
         about_job="the `.env` files of its working directory, by path; their contents are shown as ***",
         about_claim="the `.env` files to create in `working_dir`: sealed contents by path",
+        is_sealed=True,
     )
     project: Root | None = job_field(
         "the root of an uploaded manifest with the modification times of `working_dir`; the output `.` then covers "
@@ -452,6 +457,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         in_shell=True,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
     __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
@@ -511,6 +517,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "its arguments",
         in_array=True,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     restore: Literal["all", "own"] = job_field(
         "the files that each node of a gang gets before a retry; all: those of all nodes; own: only those that its "
@@ -537,12 +544,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=FieldRoute.WORKER_ALWAYS,
         is_keyword=False,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     slurm: SlurmBatch | None = job_field(
         "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl slurm sbatch` sets it",
         checked="its environment has no variable that the node sets itself",
         in_array=True,
         is_keyword=False,
+        is_sealed=True,
     )
     folder: bool = job_field(
         "false is for large numbers of short commands: the job gets no folder, its output is discarded, and without "
@@ -588,6 +597,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=FieldRoute.QUEUE,
         checked="it has 1 to 100,000 runs and no duplicates; each name is used as `{name}` and is not in `params`; "
         "there is no `array`",
+        is_sealed=True,
     )
     samples: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "number of runs to draw at random from `grid`",

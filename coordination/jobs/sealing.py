@@ -14,17 +14,14 @@ from typing import Any
 
 from config import credentials
 from config.credentials import SEALED
+from config.secret_names import CREDENTIALS_VARIABLE
+from coordination.jobs.fields import DECLARED
+from coordination.jobs.provenance import TEMPLATE
 
 Seal = Callable[[str], str]  # returns the sealed value of a credential
 
 # They have the same names in a submission, in a stored spec and in a claim.
-FIELDS = (
-    "command", "setup", "params", "grid", "env", "env_files", "inputs", "resume_with", "stdin", "slurm", "template",
-)  # fmt: skip
-# A stored job with sealed values has this entry among its `secrets`, so that the rules for secrets apply to it. Neither
-# text is valid in a submission.
-VARIABLE, SECRET = "P2P_CREDENTIALS", "(credentials)"
-
+FIELDS = (*(name for name, field in DECLARED.items() if field.is_sealed), TEMPLATE)
 _ANY_NAME = r"[A-Za-z_][\w.-]*"
 _REFERENCE = re.compile(r"\$[A-Z_][A-Z0-9_]*|\$\{\w+\}")  # a shell will put the credential there
 _SPECIAL = r"\\.|[^\w%+./=:@~-]"  # what matters when a text is quoted or split into words
@@ -55,10 +52,11 @@ class _Sealing:
 
 
 class _JobSealing(_Sealing):
-    def __init__(self, job: Mapping[str, Any], seal: Seal) -> None:
+    def __init__(self, job: Mapping[str, Any], seal: Seal, *, is_checked: bool) -> None:
         grid = job.get("grid") or {}
         names = ["array_index", *(job.get("params") or ()), *(grid[0] if isinstance(grid, list) else grid)]
         super().__init__(seal, "|".join(map(re.escape, names)))
+        self._in_param = self.whole if is_checked else self.quotable
         variables = [*(job.get("env") or {}).items(), *(job.get("slurm") or {}).get("environment", {}).items()]
         self._variables = {variable for variable in variables if credentials.is_in_variable(*variable)}
         # The submitter's shell may have expanded such a variable in the command too.
@@ -74,7 +72,7 @@ class _JobSealing(_Sealing):
             case "inputs":
                 return with_texts(value, partial(credentials.replaced_in_urls, replace=self.whole, is_url=True))
             case "params" | "grid":
-                return with_texts(value, partial(credentials.replaced_in_urls, replace=self.quotable))
+                return with_texts(value, partial(credentials.replaced_in_urls, replace=self._in_param))
             case "slurm":
                 return {key: self.field("env" if key == "environment" else key, part) for key, part in value.items()}
         return with_texts(value, self._text)
@@ -89,9 +87,10 @@ class _JobSealing(_Sealing):
         return credentials.replaced_in_urls(text, self.whole)
 
 
-def sealed_fields(job: Mapping[str, Any], seal: Seal) -> dict[str, Any]:
-    """Those of a job's fields that have credentials in clear, with sealed values in their place."""
-    sealing = _JobSealing(job, seal)
+def sealed_fields(job: Mapping[str, Any], seal: Seal, *, is_checked: bool = True) -> dict[str, Any]:
+    """Those of a job's fields that have credentials in clear, with sealed values in their place. `is_checked` is false
+    for a schedule's job, whose submissions must still see whether a param is safe for a shell."""
+    sealing = _JobSealing(job, seal, is_checked=is_checked)
     found = {field: sealing.field(field, job[field]) for field in FIELDS if job.get(field)}
     return {field: value for field, value in found.items() if value != job[field]}
 
@@ -130,7 +129,7 @@ def unsealed(text: str, clear: Mapping[str, str]) -> str:
 
 def named_secrets(secrets: Mapping[str, str]) -> dict[str, str]:
     """The `secrets` of a stored job that its submitter has named."""
-    return {variable: name for variable, name in secrets.items() if variable != VARIABLE}
+    return {variable: name for variable, name in secrets.items() if variable != CREDENTIALS_VARIABLE}
 
 
 def with_texts(value: Any, change: Callable[[str], str]) -> Any:

@@ -32,6 +32,7 @@ class SentFields:
     setup_depends: Sequence[str]
     links: Mapping[str, str]
     not_sent: Mapping[str, Sequence[str]]
+    env_files: Mapping[str, str]
     project: str | None
     git: GitState | None
     publish: str | None
@@ -78,6 +79,7 @@ class SpecFields(TypedDict, total=False):
     setup_depends: list[str]
     links: dict[str, str]
     not_sent: dict[str, list[str]]
+    env_files: dict[str, str]
     project: str
     git: GitState
     rerun_of: str
@@ -127,6 +129,7 @@ class RecordFields(TypedDict):
     setup_depends: list[str]
     links: dict[str, str]
     not_sent: dict[str, list[str]]
+    env_files: dict[str, str]
     project: str | None
     git: GitState | None
     rerun_of: str | None
@@ -190,6 +193,7 @@ class ClaimedFields(TypedDict):
     setup_depends: NotRequired[list[str]]
     links: NotRequired[dict[str, str]]
     not_sent: NotRequired[dict[str, list[str]]]
+    env_files: NotRequired[dict[str, str]]
     project: NotRequired[str]
     git: NotRequired[GitState]
     publish: NotRequired[str]

@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import product
 from typing import Any
 
+from config import secret_names
 from coordination.events import Event
-from coordination.jobs import sealing
 from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.spelling import RECURRING
 from coordination.jobs.values.kept_paths import KEPT
@@ -197,7 +197,7 @@ class Attempts:
         self._leader.check_leads()
         record = await self._leader.ask(lambda reader: reader.job(job, history=False))
         found = await job_secrets.for_worker(self._leader.secrets(), record, attempt, worker)
-        if record is None or sealing.VARIABLE not in record["secrets"]:
+        if record is None or secret_names.CREDENTIALS_VARIABLE not in record["secrets"]:
             return found
         return replace(found, credentials=await job_credentials.unsealed(self._leader, job))
 

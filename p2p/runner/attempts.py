@@ -150,13 +150,16 @@ class RunnerAttempt:
 
     @classmethod
     def from_spec(cls, spec: StartSpec, boot_id: str) -> RunnerAttempt:
+        command = " ".join(spec.argv[:20])
+        for secret in spec.secrets:  # the command is stored, and may have a URL with a password
+            command = command.replace(secret, "***")
         return cls(
             job=spec.job,
             attempt=spec.attempt,
             directory=spec.directory,
             grace_seconds=spec.grace_seconds,
             log_cap_bytes=spec.log_cap_bytes,
-            command=" ".join(spec.argv[:20])[:_COMMAND_CHARACTERS],
+            command=command[:_COMMAND_CHARACTERS],
             boot_id=boot_id,
             timeout_seconds=spec.timeout_seconds,
             memory_limit_mb=spec.memory_limit_mb,

@@ -95,7 +95,7 @@ class Scheduler:
             return body
         if (sealer := await sealer_of(self._dispatcher)) is not None:
             seal = sealer.for_user(schedule.job.user or _user_of(name))
-            body["job"] |= await self._aside(partial(sealing.sealed_fields, body["job"], seal))
+            body["job"] |= await self._aside(partial(sealing.sealed_fields, body["job"], seal, is_checked=False))
             await self._aside(partial(validated, Schedule, body))  # sealed values are longer
         return body
 

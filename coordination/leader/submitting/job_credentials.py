@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from config import json_text
+from config import json_text, secret_names
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs import sealing
 from coordination.jobs.features import NODE
@@ -64,9 +64,9 @@ def _sealed(job: NewJob, sealer: Sealer) -> NewJob:
     changes = sealing.sealed_fields(spec, sealer.for_user(spec.get("user")))
     if not changes and not sealing.sealed_values(spec):
         return job
-    changes["secrets"] = {**spec.get("secrets", {}), sealing.VARIABLE: sealing.SECRET}
+    changes["secrets"] = {**spec.get("secrets", {}), secret_names.CREDENTIALS_VARIABLE: secret_names.CREDENTIALS}
     encoded = specs.changed(job.spec, changes)
     if len(encoded) > 2 * MAX_JOB_BYTES:
         raise InvalidInput("", f"a job is too large once its credentials are encrypted: {len(encoded):,} bytes")
-    lane = with_secrets(with_features(job.requires, {NODE}), {*secrets_of(job.requires), sealing.SECRET})
+    lane = with_secrets(with_features(job.requires, {NODE}), {*secrets_of(job.requires), secret_names.CREDENTIALS})
     return job._replace(spec=encoded, requires=lane)

@@ -11,9 +11,10 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
+from config import secret_names
 from coordination.causes import RETRY, broken_dependency_in, not_counted
 from coordination.findings import pending, received
-from coordination.jobs import outcome, provenance, sealing
+from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
 from coordination.jobs.received import AnyRecord
@@ -555,4 +556,6 @@ def _when(at: float | None, now: float) -> str | None:
 
 def _secrets(secrets: Mapping[str, str]) -> str:
     """The entry that stands for the job's credentials sets no variable."""
-    return " ".join(name if to in (name, sealing.VARIABLE) else f"{to}={name}" for to, name in secrets.items())
+    return " ".join(
+        name if to in (name, secret_names.CREDENTIALS_VARIABLE) else f"{to}={name}" for to, name in secrets.items()
+    )

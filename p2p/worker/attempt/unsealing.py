@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import unquote
 
@@ -27,8 +27,8 @@ def to_mask(spec: ClaimedSpec, clear: Mapping[str, str]) -> list[str]:
     files = set(spec.env_files.values())
     values: set[str] = set()
     for sealed, value in clear.items():
-        found: Iterable[str] = env_files.credentials_in(value) if sealed in files else (value, unquote(value))
-        values.update(line.strip() for text in found for line in _LINE_BREAK.split(text))
+        for found in env_files.credentials_in(value) if sealed in files else [value]:
+            values.update(line.strip() for text in (found, unquote(found)) for line in _LINE_BREAK.split(text))
     return sorted(filter(credentials.may_be_masked, values))
 
 

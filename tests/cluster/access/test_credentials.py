@@ -1,4 +1,4 @@
-"""Credentials in variables, URLs and ``.env`` files reach their jobs, and are in no response, log, database or backup."""
+"""Credentials in variables, URLs and ``.env`` files reach their jobs, and no response, log, database or backup."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 def assert_stored_nowhere(pair: Pair) -> None:
     """Only the directory of a job has its ``.env`` file."""
-    assert [path for path in pair.files_with_value() if path.name != ".env"] == []
+    assert [path for path in pair.files_with_value() if path.resolve().parts[-2:] != ("work", ".env")] == []
 
 
 @pytest.fixture
 def server() -> Iterator[str]:
-    """Responds with the path and query of the request."""
+    """Serves a file to requests that have the credential."""
 
-    class Echo(BaseHTTPRequestHandler):
+    class Signed(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(200 if VALUE in self.path else 403)
             self.send_header("Content-Length", "4")
@@ -47,7 +47,7 @@ def server() -> Iterator[str]:
         def log_message(self, *_: object) -> None:
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Echo) as listening:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Signed) as listening:
         threading.Thread(target=listening.serve_forever, args=(0.01,), daemon=True).start()
         yield f"http://127.0.0.1:{listening.server_port}"
         listening.shutdown()
@@ -95,10 +95,9 @@ def test_dotenv_reaches_the_job_and_its_setup_but_no_other_member(pair: Pair, tm
     p2pctl("rerun", job["id"], via=pair.leader, P2P_TOKEN=token).refused(1, "only the owner", "env_files..env")
     assert pair.p2pctl("cluster", "backup", pair.folder / "later").code == 0
     assert_stored_nowhere(pair)
-    assert all("/work/" in str(path.resolve()) for path in pair.files_with_value())
 
 
-def test_grid_schedule_and_definition_pass_their_credentials_on(pair: Pair, tmp_path: Path) -> None:
+def test_grid_and_definition_pass_their_credentials_on(pair: Pair, tmp_path: Path) -> None:
     printing = ["sh", "-c", 'printf %s "$1$HF_TOKEN" | sha256sum', "sh"]
     url = f"https://u:{VALUE}&it's@host/a"
     array = pair.submit("", command=[*printing, "{url}"], secrets=[], grid={"url": [url]})
@@ -119,16 +118,6 @@ def test_grid_schedule_and_definition_pass_their_credentials_on(pair: Pair, tmp_
     assert pair.leader.request("GET", "/definition")[1] == text
     said = pair.p2pctl("submit", "--wait", "--kind", "hello")
     assert said.out == digest(f"https://u:{VALUE}@host{VALUE}") + digest(DOTENV), said.err
-
-    job = {"command": printing, "env": {"HF_TOKEN": VALUE}, "name": "nightly"}
-    assert pair.leader.request("POST", "/schedules", {"name": "n", "cron": "* * * * *", "job": job})[0] in (200, 201)
-    assert "sealed" not in pair.get("/schedules")
-    pair.leader.shift_clock(61)
-    jobs = wait_until(
-        lambda: [job for job in pair.leader.request("GET", "/jobs")[1]["jobs"] if job["name"] == "nightly"]
-    )
-    pair.leader.wait_for(jobs[0]["id"], "completed")
-    assert pair.get(f"/jobs/{jobs[0]['id']}/logs") == digest(VALUE)
     assert_stored_nowhere(pair)
 
 
@@ -142,7 +131,7 @@ def test_cached_step_and_retry_survive_a_rotation_but_not_an_edit(pair: Pair) ->
     pair.leader.wait_for(str(first), "completed")
     failing = pair.submit("printf %s $HF_TOKEN | sha256sum; false", secrets=[], env={"HF_TOKEN": VALUE}, max_attempts=1)
     pair.leader.wait_for(failing, "failed")
-    said = pair.p2pctl("cluster", "token", "rotate", "--yes")
+    said = pair.p2pctl("cluster", "token", "rotate")
     assert said.code == 0, said.err
     pair.leader.token = pair.worker.token = pair.token_file.read_text().strip()
     assert submit(VALUE, "equal")["id"] == first

@@ -283,4 +283,6 @@ def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:
         """The processes of a container do not descend from the job's."""
         return None if job.ended or job.spec.image else job.pid
 
-    return Patterns(job.directory, job.spec.metrics, matcher, main_process=main_process, are_masked=bool(job.mask))
+    return Patterns(
+        job.directory, job.spec.metrics, matcher, main_process=main_process, are_masked=bool(job.spec.secrets)
+    )

@@ -18,6 +18,7 @@ NEEDS_ANOTHER = {
     "setup_depends": ["Makefile"],
     "links": {"data": "/data"},
     "not_sent": {".gitignore": ["out"]},
+    "env_files": {".env": ""},
     "publish_if": "has_outputs",
     "samples": 2,
     "seed": 0,

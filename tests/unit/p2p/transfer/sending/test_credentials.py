@@ -95,7 +95,7 @@ def test_dotenv_goes_with_the_job_instead_of_the_upload(tmp_path, name):
 def test_dotenv_files_beyond_the_limit_are_left_out_with_a_notice(tmp_path):
     directory = prepared(tmp_path, {f"{n}.env": b"#" * credentials.MAX_BYTES for n in range(5)})
     assert (directory.paths, len(directory.env_files)) == ([], 4)
-    assert "credentials not sent: 4.env" in directory.notices()[0]
+    assert "credentials not sent: '4.env'" in directory.notices()[0]
 
 
 def test_checkout_ignores_the_credential_files_of_the_docs(tmp_path):
