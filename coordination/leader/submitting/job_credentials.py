@@ -32,7 +32,7 @@ async def sealed(
 
 async def unsealed(leader: LeaderCore, id: str) -> dict[str, str]:
     """A job's credentials by their sealed values. Raises Refused (404) if one cannot be decrypted."""
-    spec = json_text.read(await leader.ask(lambda reader: reader.stored.spec_of(id)) or b"{}")
+    spec = json_text.read(await leader.ask(lambda reader: reader.stored.spec_of(id) or b"{}"))
     wanted = sealing.sealed_values(spec)
     clear = await unseal(leader, spec.get("user"), wanted)
     if clear.keys() != wanted:

@@ -11,7 +11,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from config import secret_names
+from config.secret_names import CREDENTIALS_VARIABLE
 from coordination.causes import RETRY, broken_dependency_in, not_counted
 from coordination.findings import pending, received
 from coordination.jobs import outcome, provenance
@@ -556,6 +556,5 @@ def _when(at: float | None, now: float) -> str | None:
 
 def _secrets(secrets: Mapping[str, str]) -> str:
     """The entry that stands for the job's credentials sets no variable."""
-    return " ".join(
-        name if to in (name, secret_names.CREDENTIALS_VARIABLE) else f"{to}={name}" for to, name in secrets.items()
-    )
+    words = (name if to in (name, CREDENTIALS_VARIABLE) else f"{to}={name}" for to, name in secrets.items())
+    return " ".join(words)
