@@ -18,7 +18,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.images import TagQuery, TagStatus
 from coordination.leader import job_secrets
-from coordination.leader.credential_store import CredentialStore
+from coordination.leader.credential_store import CredentialStore, Sealer
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
 from coordination.leader.proposals import LeaderJournal, Proposals, after_events, entry_slices
@@ -107,6 +107,16 @@ class LeaderCore:
         self.took_over_ms = 0  # the queue's time when the term began
         self._began_at = self.clock.mono_ms()
         self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # cache of `ask_again`: (entry index, result)
+
+    async def sealer(self) -> Sealer | None:
+        """None for a dispatcher that is not part of a node, and while a voter runs 0.6.0, which cannot unseal."""
+        store = self.credentials()
+        return await store.sealer() if store is not None and self.voters().are_upgraded else None
+
+    async def unseal(self, user: str | None, sealed: Collection[str]) -> dict[str, str]:
+        """See `CredentialStore.unseal`."""
+        store = self.credentials()
+        return await store.unseal(user, sealed) if sealed and store is not None else {}
 
     def check_leads(self) -> None:
         """Raises Refused (503) unless this node leads and `begin_term` is done."""

@@ -24,7 +24,6 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord, zone_named
 from coordination.jobs.validation import join, validated
 from coordination.leader import quota_rules
-from coordination.leader.credential_store import sealer_of
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting import job_credentials
 from coordination.leader.submitting.steps import PublishingUser
@@ -93,7 +92,7 @@ class Scheduler:
         body = await self._aside(partial(schedule.model_dump, mode="json", exclude_unset=True))
         if not await self._aside(partial(sealing.has_clear_credentials, body["job"])):
             return body
-        if (sealer := await sealer_of(self._dispatcher)) is not None:
+        if (sealer := await self._dispatcher.sealer()) is not None:
             seal = sealer.for_user(schedule.job.user or _user_of(name))
             body["job"] |= await self._aside(partial(sealing.sealed_fields, body["job"], seal, is_checked=False))
             await self._aside(partial(validated, Schedule, body))  # sealed values are longer

@@ -17,7 +17,6 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
-from coordination.leader.credential_store import sealer_of
 from coordination.leader.definitions import changes, checks, credentials, history, replacing
 from coordination.leader.definitions.changes import DefinitionChange
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
@@ -151,7 +150,7 @@ class DefinitionApplier:
 
     async def _sealed(self, kinds: Kinds) -> Kinds:
         run = self._dispatcher.submitter.validator.run
-        if await run(partial(credentials.has_credentials, kinds)) and (sealer := await sealer_of(self._dispatcher)):
+        if await run(partial(credentials.has_credentials, kinds)) and (sealer := await self._dispatcher.sealer()):
             return await run(partial(credentials.sealed, kinds, sealer.for_definition()))
         return kinds
 

@@ -12,7 +12,7 @@ from coordination.jobs.features import NODE
 from coordination.jobs.lane import secrets_of, with_features, with_secrets
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.leader.core import LeaderCore
-from coordination.leader.credential_store import Sealer, sealer_of, unseal
+from coordination.leader.credential_store import Sealer
 from coordination.leader.submitting.validator import Validator
 from coordination.queue import specs
 from coordination.queue.commands import NewJob
@@ -26,7 +26,7 @@ async def sealed(
         return jobs
     if not await validator.run(lambda: any(map(_has_credentials, jobs)), is_quick=is_quick):
         return jobs
-    sealer = await sealer_of(leader)
+    sealer = await leader.sealer()
     return jobs if sealer is None else await validator.run(partial(_all_sealed, jobs, sealer), is_quick=is_quick)
 
 
@@ -34,7 +34,7 @@ async def unsealed(leader: LeaderCore, id: str) -> dict[str, str]:
     """A job's credentials by their sealed values. Raises Refused (404) if one cannot be decrypted."""
     spec = json_text.read(await leader.ask(lambda reader: reader.stored.spec_of(id) or b"{}"))
     wanted = sealing.sealed_values(spec)
-    clear = await unseal(leader, spec.get("user"), wanted)
+    clear = await leader.unseal(spec.get("user"), wanted)
     if clear.keys() != wanted:
         cause = "because they were stored under another cluster token or key file"
         raise Refused(404, f"its credentials cannot be decrypted, {cause}; submit the job again")

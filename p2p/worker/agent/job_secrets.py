@@ -19,8 +19,8 @@ from p2p.runner.client import RunnerClient
 from p2p.runner.masking import Mask
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
+from p2p.worker.agent import unsealing
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.attempt import unsealing
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import NO_MASK, Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE

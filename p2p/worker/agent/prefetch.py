@@ -26,12 +26,11 @@ from p2p.filestore.storing.store import Missing
 from p2p.system.tasks import cancel_all, run_periodically, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
-from p2p.worker.agent import spare_models
+from p2p.worker.agent import spare_models, unsealing
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.attempt import unsealing
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob

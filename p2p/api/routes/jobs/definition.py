@@ -15,7 +15,6 @@ from coordination.http.link import BYTES
 from coordination.jobs import kind_programs, sealing
 from coordination.jobs.field_types import Root, StrictModel, Text, Whole
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
-from coordination.leader import credential_store
 from coordination.leader.definitions import history
 from coordination.leader.definitions.applying import DefinitionPlan, Revert
 from coordination.leader.definitions.history import DefinitionHistory
@@ -84,7 +83,7 @@ async def show(request: web.Request) -> web.Response:
     text, version = (applied.text, applied.version) if applied else (definitions.from_file.text, 0)
     if (wanted := EARLIER.of(request)) is not None:
         text, version = history.find(await definitions.versions(), wanted).text, wanted
-    clear = await credential_store.unseal(context(request).dispatcher, None, sealing.sealed_values_in(text))
+    clear = await context(request).dispatcher.unseal(None, sealing.sealed_values_in(text))
     text = sealing.unsealed(text, clear)
     return web.Response(text=text, headers={VERSION.name: str(version), "X-Content-Type-Options": "nosniff"})
 

@@ -10,7 +10,6 @@ from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.jobs import sealing
 from coordination.jobs.records import ImageFields
-from coordination.leader import credential_store
 from coordination.reads import specs
 from coordination.reads.masking import masked_body, without_sealed_values
 from coordination.reads.reader import QueueReader
@@ -47,7 +46,7 @@ async def spec(request: web.Request) -> Json[SpecOfJob]:
     body, hidden = specs.body_of(stored, node_context.dispatcher.kinds), list[str]()
     caller = CALLER.get()
     if unmasked and (caller.via in ("local", "cluster") or (caller.via == "token" and caller.name == owner)):
-        clear = await credential_store.unseal(node_context.dispatcher, owner, sealing.sealed_values(body))
+        clear = await node_context.dispatcher.unseal(owner, sealing.sealed_values(body))
         body, hidden = without_sealed_values(body | sealing.unsealed_fields(body, clear))
     else:
         body, hidden = masked_body(body, owner)

@@ -35,7 +35,7 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.times import Times
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker.agent.inputs import copies, input_times, mounted_times, source_trees, windows
+from p2p.worker.agent.inputs import copies, env_files, input_times, mounted_times, source_trees, windows
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
@@ -51,7 +51,7 @@ from p2p.worker.folders import overlays
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.snapshots import project_manifest, uploaded_project, volume
 from p2p.worker.snapshots.restore import read_object
-from p2p.worker.workspace import env_files, ignored_copies, input_notes, mount_rules
+from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
 from p2p.worker.workspace.input_notes import InputNotes
 
 log = logging.getLogger(__name__)

@@ -133,8 +133,8 @@ CASES = [
         "secrets_of",
         "secrets",
         {"job": "j", "attempt": 1, "worker": "w"},
-        SecretValues({"A": "b"}, "v"),
-        {"values": [("A", "b")], "version": "v"},
+        SecretValues({"A": "b"}, "v", {"sealed": "c"}),
+        {"values": [("A", "b")], "version": "v", "credentials": [("sealed", "c")]},
     ),
     Case("leave", "leave", {"worker": "w", "seconds": 1.5}),
     Case(

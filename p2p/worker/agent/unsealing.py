@@ -9,8 +9,8 @@ from urllib.parse import unquote
 
 from config import credentials
 from coordination.jobs import sealing
+from p2p.worker.agent.inputs import env_files
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.workspace import env_files
 
 _LINE_BREAK = re.compile(r"[\r\n]|\\n")
 
