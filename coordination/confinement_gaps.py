@@ -8,12 +8,12 @@ from typing import Any
 from coordination.wording import few, plain
 
 MOST_NAMED = 50
-AVOID = "to keep such jobs off open hosts: p2pctl cluster confinement on --avoid-open-hosts"
+ACCEPT = "to accept the risk for a node or pool: p2pctl cluster confinement allow NAME"
 PAGE = "docs/concepts/confinement.md#open-hosts"
 
 
 def warning(state: Mapping[str, Any]) -> list[str]:
-    nodes = plain(few([row["node"] for row in state["nodes"] if row["gaps"]]))
+    nodes = plain(few([row["node"] for row in state["nodes"] if row["gaps"] and not row["avoided"]]))
     text = f"warning: confinement is not complete on {nodes}; p2pctl cluster doctor lists what jobs can still do"
     return [text] if nodes and state["enabled"] else []
 
@@ -24,13 +24,10 @@ def about_ways_out(state: Mapping[str, Any]) -> list[str]:
         return []
     lines = []
     used = [row for row in state["nodes"] if not row["avoided"]]
-    if avoided := [row["node"] for row in state["nodes"] if row["avoided"]]:
-        nodes = few(avoided, MOST_NAMED)
-        lines.append(f"members' jobs do not start on hosts that are open, or have not been checked: {nodes}")
+    if avoided := [row["node"] for row in state["nodes"] if row["avoided"] and row["open"]]:
+        lines += [open_notice(avoided), f"  {ACCEPT}"]
     if open_hosts := [row["node"] for row in used if row["open"]]:
-        lines.append(open_warning(open_hosts))
-        if not state["avoid_open_hosts"]:
-            lines.append(f"  {AVOID}")
+        lines.append(_open_warning(open_hosts))
     if avoided or open_hosts:
         lines.append(f"  to close a fleet's Ubuntu hosts: p2pctl fleet up --apparmor; for others, see {PAGE}")
     if others := [row for row in used if row["ways_out"] and not row["open"]]:
@@ -40,7 +37,11 @@ def about_ways_out(state: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def open_warning(hosts: Sequence[str]) -> str:
+def open_notice(hosts: Sequence[str]) -> str:
+    return f"{_open_warning(hosts)}. By default, members' jobs and untrusted code therefore wait for another host"
+
+
+def _open_warning(hosts: Sequence[str]) -> str:
     verb = "is" if len(hosts) == 1 else "are"
     return (
         f"warning: {few(hosts, MOST_NAMED)} {verb} open: a member's job can leave its confinement there through a "

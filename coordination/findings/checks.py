@@ -31,6 +31,8 @@ def fits_nowhere(groups: Sequence[PendingJobs], *, most_details: int | None = No
         fix = "finish the upgrade: p2pctl fleet upgrade"
     elif pending.CONFINEMENT in reason.lacks:
         fix = "see which nodes can confine: p2pctl cluster confinement"
+    elif pending.SECRETS in reason.lacks:
+        fix = f"add a trusted node, or let the owner of its secrets release them: p2pctl why {job}"
     else:
         fix = f"add a suitable node, or cancel it and request less: p2pctl cancel {job}"
     return Finding(pending.FITS_NOWHERE, Level.PROBLEM, says, fix)

@@ -29,7 +29,9 @@ MEMORY = "memory"
 DISK = "disk"
 GPUS = "gpus"
 UPGRADE = "upgrade"  # the node's release does not have a feature that the job needs
-CONFINEMENT = "confinement"  # the node cannot confine a member's job
+CONFINEMENT = "confinement"  # the node cannot hold a member's job or untrusted code
+SECRETS = "secrets"  # the job's secrets are not released to the node
+HAVE_REMEDY = frozenset({UPGRADE, CONFINEMENT, SECRETS})  # their texts name a command, so they are always shown
 
 
 def reason(code: str, says: str, lacks: Iterable[str] = (), details: Iterable[str] = ()) -> Finding:

@@ -50,7 +50,7 @@ OPEN_HOST, CLOSED_HOST = "open_host", "closed_host"
 CURRENT_NODE, CURRENT_RUNNER = f"node_{LEVEL}", f"runner_{LEVEL}"
 
 # The leader grants these three, whatever a node advertises (`coordination.scheduling.trust`).
-TAKES_MEMBERS, TRUSTED, NO_WAY_OUT = "takes_members", "trusted", "no_way_out"
+TAKES_MEMBERS, TAKES_UNTRUSTED_CODE, TRUSTED = "takes_members", "takes_untrusted_code", "trusted"
 
 # By field. A lane lists them to show what kind of jobs it has (`coordination.queue.traits`), and every node has them.
 TRAITS = {"publish": "publish_outputs", "interactive": "interactive", "service": "services", "slurm": "slurm"}

@@ -230,7 +230,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_kind=InKind.PROGRAM,
     )
     trusted_only: bool = job_field(
-        "whether the job is kept off untrusted nodes, such as rented machines, as it is by a trusted-only secret",
+        "whether the job is kept off untrusted nodes, such as rented machines, even if it has no secrets",
         False,
         in_shell=True,
         in_kind=InKind.SETTING,

@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping, Sequence
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from config import json_text
 from coordination.jobs.lane_caches import lane_cache
@@ -20,6 +20,7 @@ from coordination.jobs.lane_caches import lane_cache
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
 HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
 UNTRUSTED_CODE = "untrusted_code"  # see `commands.Release`. It is shown with the hints, but placement never ignores it
+OF_MEMBER = "member"  # the value of `UNTRUSTED_CODE` for an admin's rerun of a member's job; otherwise it is true
 # The keys that are not submitted requirements.
 _OWN = (
     "lane",
@@ -80,7 +81,7 @@ def as_component(text: str, job: str, name: str, ports: Collection[int]) -> str:
 
 
 def with_secrets(text: str, names: Collection[str]) -> str:
-    """The lane of jobs that use these secrets, which may be or become trusted-only."""
+    """The lane of jobs that use these secrets, which decide where they may run."""
     if not names:
         return text
     return json.dumps({**json.loads(text), "secrets": sorted(names)}, sort_keys=True, separators=(",", ":"))
@@ -92,9 +93,14 @@ def secrets_of(text: str) -> tuple[str, ...]:
     return tuple(json_text.read(text).get("secrets", ()))
 
 
+def with_members_code(text: str) -> str:
+    """The lane of an admin's jobs that run a member's code."""
+    return json.dumps({**json.loads(text), UNTRUSTED_CODE: OF_MEMBER}, sort_keys=True, separators=(",", ":"))
+
+
 @lane_cache
-def runs_untrusted_code(text: str) -> bool:
-    return UNTRUSTED_CODE in json_text.read(text)
+def untrusted_code_of(text: str) -> bool | str:
+    return cast(bool | str, json_text.read(text).get(UNTRUSTED_CODE, False))
 
 
 def with_features(text: str, features: Collection[str]) -> str:

@@ -350,7 +350,7 @@ class _QueuedJob(TypedDict):
         dict[str, Any],
         says(
             "soft requirements added after failures: nodes to avoid, more GPU memory; "
-            "also `untrusted_code`, if the job was kept off an open host"
+            "also `untrusted_code`, if the job may run such code"
         ),
     ]
     worker: Annotated[str | None, says("the assigned node; for a gang, the node of rank 0")]

@@ -29,6 +29,7 @@ from coordination.queue.parts import is_blind
 from coordination.queue.state_machine import QueueState
 from coordination.queue.versions.keeping import Trimmed
 from coordination.reads.reader import QueueReader
+from coordination.scheduling.fit import PlannedNode
 
 T = TypeVar("T")
 
@@ -47,6 +48,9 @@ class NodeSupply(Protocol):
 
     @property
     def may_add_nodes(self) -> bool: ...
+
+    def possible_nodes(self) -> list[PlannedNode]:
+        """What each kind of new node is expected to offer."""
 
     def explain(self, reason: Finding, record: JobRecord) -> Finding:
         """Extends the `reason` why a job is pending, which considers only the present nodes."""
@@ -67,6 +71,9 @@ class LeaderHooks:
     )
     check_tag: list[Callable[[str, TagQuery], Awaitable[TagStatus]]] = field(default_factory=list)  # asks a node
     node_supplies: list[NodeSupply] = field(default_factory=list)
+
+    def possible_nodes(self) -> list[PlannedNode]:
+        return [node for supply in self.node_supplies for node in supply.possible_nodes()]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)

@@ -318,7 +318,11 @@ class PlacementRounds:
         if not trust.has_same_needs(before):
             self._reads_all_lanes = True
             self.late_features.clear()
-        self._stale.update(self.capacities if before.allowed != trust.allowed else trust.untrusted - before.untrusted)
+        self._stale.update(trust.untrusted - before.untrusted)
+        if not trust.has_same_grants(before):
+            self._stale.update(self.capacities)
+            self._set_nodes()  # a submission before the next round compares its needs with them
+        self.planner.candidates.has_untrusted = bool(trust.untrusted)
         return before != trust
 
     def features_of(self, worker: str) -> frozenset[str]:
@@ -573,9 +577,9 @@ class PlacementRounds:
                     self._reads_all_lanes = True  # the job may still be pending
         self._hold_back(jobs, self._forbidden(jobs, claimed.values()), "its worker may not run it")
         self._hold_back(jobs, self._unsupported(jobs, claimed), "its worker cannot run it")
-        if self.trust.restricts_untrusted_code:
-            self._keep_off_open_hosts(jobs, claimed.values())
         causes = {job.id: cause for job in claimed.values() if (cause := trust_rules.cause_of(job))}
+        if causes and self.trust.confines:
+            self._keep_off_open_hosts(jobs, claimed.values())
         if self.trust.confined_users or causes:
             self._confine(jobs, causes)
         for worker, claim in decided.claims.items():
@@ -601,7 +605,7 @@ class PlacementRounds:
         _drop(jobs, unfit)
 
     async def _release_untrusted(self, ids: tuple[str, ...]) -> None:
-        reason = "it may run untrusted code, and its host may be open"
+        reason = "it may run untrusted code, which its host cannot hold"
         with suppress(Refused, OutcomeUnknown):  # the next heartbeat of their workers gives them back
             for some in entry_slices(ids):
                 await self._propose(c.Release(self._now_ms(), some, reason, skip_invalid=True, untrusted_code=True))
@@ -613,8 +617,9 @@ class PlacementRounds:
         for worker, its in jobs.items():
             if not self.trust.restricts and worker in self.capacities:
                 continue
+            features = self.features_of(worker)
             for job in its:
-                if missing := self.trust.of_job(job) - self.features_of(worker):
+                if missing := self.trust.of_job(job) - features:
                     lane = next(claim.requires for claim in claimed if claim.id == job["id"])
                     if unlisted := missing - self.trust.of_lane(lane) - need_of(lane).features:
                         self.late_features.add(job, unlisted)

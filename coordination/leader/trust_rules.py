@@ -1,5 +1,5 @@
-"""The leader's use of `coordination.scheduling.trust` outside placement: loading the rules, warning at submission,
-and deciding and recording which attempts are confined."""
+"""The leader's use of `coordination.scheduling.trust` outside placement: loading the rules, and deciding and
+recording which attempts are confined."""
 
 from __future__ import annotations
 
@@ -10,23 +10,21 @@ from typing import Any, NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import MOST_NAMED, first_of
-from coordination.jobs.features import CONFINE, NO_WAY_OUT
-from coordination.jobs.lane import with_features
+from coordination.jobs.features import CONFINE, TAKES_UNTRUSTED_CODE
+from coordination.jobs.lane import with_members_code
 from coordination.jobs.spelling import spelling_of
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.claimed import Claimed
-from coordination.queue.tables.access import UNTRUSTED_NODE, USER
+from coordination.queue.tables.access import POOL, UNTRUSTED_NODE, USER
 from coordination.queue.tables.attempt_notes import Confinement
 from coordination.reads.reader import QueueReader
-from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import need_of
-from coordination.scheduling.reasons import tally
-from coordination.scheduling.trust import GRANTED, KIND, NAME, Trust
+from coordination.scheduling import secret_releases
+from coordination.scheduling.secret_releases import Recipient, owner_and_name
+from coordination.scheduling.trust import KIND, NAME, Trust
 
 log = logging.getLogger(__name__)
 
-MOST_CHECKED = 100  # jobs of a submission
 # The kinds of records that `p2p.access` writes.
 _REMOVED_USER, _SECRET = "removed_user", "secret"
 
@@ -37,16 +35,19 @@ def stored(reader: QueueReader) -> tuple[int, Trust]:
     """The version of the access records, and the rules in them."""
     access = reader.access
     record = json.loads(access.body(KIND, NAME) or "{}")
-    marked = set(map(_owner_and_name, access.names(_SECRET, containing='"trusted_only":true')))
-    names = {name for _, name in marked}
-    secrets = map(_owner_and_name, access.names(_SECRET)) if marked else ()
+    marked, paths = set(access.names(_SECRET, containing='"trusted_only":true')), access.names(_SECRET)
+    names = {owner_and_name(path)[1] for path in paths if path in marked or not owner_and_name(path)[0]}
     return access.version(), Trust(
+        confines=bool(record.get("enabled")),
         confined_users=_members(reader) if record.get("enabled") else frozenset(),
         allowed=frozenset(record.get("allowed", ())),
         untrusted=frozenset(access.names(UNTRUSTED_NODE)),
-        confines_code=bool(record.get("enabled") and record.get("untrusted_code")),
-        avoids_open_hosts=bool(record.get("enabled") and record.get("avoid_open_hosts")),
-        secrets={secret: secret in marked for secret in secrets if secret[1] in names},
+        secrets={path: path in marked for path in paths if owner_and_name(path)[1] in names},
+        released={
+            Recipient(kind, name): frozenset(json.loads(access.body(kind, name)).get(secret_releases.FIELD, ()))
+            for kind in (POOL, UNTRUSTED_NODE)
+            for name in access.names(kind, containing=secret_releases.FIELD)
+        },
     )
 
 
@@ -54,24 +55,6 @@ def _members(reader: QueueReader) -> frozenset[str]:
     """The users who are not admins, with those who were removed."""
     roles = {user: json.loads(body)["role"] for user, body in reader.access.of_kind(USER).items()}
     return frozenset(user for user in (*roles, *reader.access.names(_REMOVED_USER)) if roles.get(user) != "admin")
-
-
-def _owner_and_name(path: str) -> tuple[str, str]:
-    owner, _, name = path.rpartition("/")
-    return owner, name
-
-
-def warnings(trust: Trust, candidates: Candidates, jobs: Sequence[c.NewJob]) -> list[str]:
-    """Says so if these rules keep a new job off the present nodes that it would fit."""
-    for lane in dict.fromkeys(job.requires for job in jobs[:MOST_CHECKED]):
-        need = need_of(with_features(lane, trust.of_lane(lane)))
-        if need.features.isdisjoint(GRANTED) or candidates.could(need) is not None:
-            continue
-        plain = need_of(json.dumps({**need.shape, "features": sorted(need.features - GRANTED)}))
-        nodes = [node for node in candidates.nodes.values() if node.admits(plain) is not None]
-        if len(nodes) >= need.nodes and (reasons := tally(need, nodes, idle=True)[0]):
-            return [f"{'the' if len(jobs) == 1 else 'a'} job cannot start on the present nodes: it {reasons}"]
-    return []
 
 
 def with_authors(
@@ -85,7 +68,8 @@ def with_authors(
             continue
         earlier = specs.parsed(original.job.spec)
         if author := earlier["user"] if earlier.get("user") in members else earlier.get(origins.AUTHOR):
-            marked[n] = jobs[n]._replace(spec=specs.changed(jobs[n].spec, {origins.AUTHOR: author}))
+            changed = specs.changed(jobs[n].spec, {origins.AUTHOR: author})
+            marked[n] = jobs[n]._replace(spec=changed, requires=with_members_code(jobs[n].requires))
             said.add(f"it runs code of the member {author}, and may be confined; `p2pctl why` will say")
             if names := sorted(set(spec.get("secrets", {}).values())):
                 said.add(f"the code of the member {author} gets your secrets: {first_of(names)}")
@@ -107,8 +91,8 @@ def cause_of(job: Claimed) -> ConfinementCause | None:
 
 def needs_of_code(job: Claimed, trust: Trust) -> frozenset[str]:
     """The features that an attempt needs because of where its code may come from."""
-    if trust.restricts_untrusted_code and _untrusted_origin(job):
-        return frozenset({NO_WAY_OUT})
+    if trust.confines and _untrusted_origin(job):
+        return frozenset({TAKES_UNTRUSTED_CODE})
     return frozenset()
 
 
@@ -143,7 +127,7 @@ def confine(
     """Sets `confined` and `confined_because` in a job that is about to be sent to a worker with these features. Returns
     the note, in which the list of nodes is still empty."""
     is_members, note = job["user"] in trust.confined_users, Confinement(unconfined_on=[])
-    if cause and (trust.confines_code or not cause.remedy):
+    if cause and (trust.confines or not cause.remedy):
         note["because"] = "; ".join(filter(None, cause))
     elif not is_members:
         return Confinement(exposed_on=[], because=cause.text) if cause else {}

@@ -127,7 +127,6 @@ class _Turn:
 
     def follow_demand(self) -> None:
         self._note_who_confines()
-        self._note_open_pools()
         templates = {name: template(pool, self._facts.trust) for name, pool in self._pools.items()}
         for machine in self._in(MachineState.READY):
             self._check_fit(machine, templates[machine.pool])
@@ -189,22 +188,14 @@ class _Turn:
         return rooms
 
     def _note_who_confines(self) -> None:
-        """Only a machine shows whether a pool can confine jobs. If it cannot, it still serves those of admins."""
-        for pool in list(self._pools.values()) if self._facts.trust.confined_users else ():
-            answers = {self._facts.node(machine).can_confine for machine in self._in(MachineState.READY, pool=pool)} - {
-                None
-            }
-            if answers:
-                self._change(pool.name, cannot_confine=not any(answers))
-
-    def _note_open_pools(self) -> None:
-        """Otherwise a pool would keep renting open hosts for jobs that avoid them."""
-        if not self._facts.trust.avoids_open_hosts:
-            return
-        for pool in list(self._pools.values()):
+        """Only a machine shows whether a pool can hold members' jobs. If it cannot, it still serves those of admins."""
+        for pool in list(self._pools.values()) if self._facts.trust.confines else ():
             nodes = map(self._facts.node, self._in(MachineState.READY, pool=pool))
-            if answers := {node.is_closed for node in nodes} - {None}:
-                self._change(pool.name, is_open=not any(answers))
+            if known := [node for node in nodes if node.can_confine is not None]:
+                cannot_confine = not any(node.can_confine for node in known)
+                self._change(
+                    pool.name, cannot_confine=cannot_confine, is_open=not any(node.is_closed for node in known)
+                )
 
     def _check_fit(self, machine: RentedMachine, expected: NodeCapacity) -> None:
         """Without this, a pool whose nodes offer less than it declares would rent useless machines without end."""

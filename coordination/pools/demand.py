@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.scheduling.routes import first_group
+from coordination.scheduling.trust import gang_sides
 
 
 @dataclass(slots=True)
@@ -108,6 +109,12 @@ class _Packing:
 
 
 def _members(rooms: dict[str, NodeCapacity], waiting: Waiting) -> list[str] | None:
+    """The first of these rooms that are enough for a gang, and that it may use together."""
+    sides = gang_sides({name: room.node.features for name, room in rooms.items()})
+    return next(filter(None, (_connected({name: rooms[name] for name in side}, waiting) for side in sides)), None)
+
+
+def _connected(rooms: dict[str, NodeCapacity], waiting: Waiting) -> list[str] | None:
     """The first of these rooms that are enough for a gang and are not known to be apart."""
     size, are_apart = waiting.need.nodes, waiting.are_apart
     if are_apart is None:

@@ -64,7 +64,7 @@ class MachinePool:
     failed_ms: int = 0
     error: str = ""  # why the last of them failed
     cannot_confine: bool = False  # its last machines could not confine members' jobs
-    is_open: bool = False  # its last machines were not closed hosts, while the cluster avoided open ones
+    is_open: bool = False  # its last machines were not closed hosts
     losses: Losses = field(default_factory=Losses)
 
     @property

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT, OF_MACHINE, TRUSTED
+from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT, OF_MACHINE
 from coordination.pools.facts import NodeCapacity
 from coordination.pools.records import MachinePool
 from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Offer, PlannedNode
@@ -31,7 +31,7 @@ def template(pool: MachinePool, trust: Trust = NO_RULES) -> NodeCapacity:
     advertised = frozenset({*CURRENT, *OF_MACHINE, *([] if pool.cannot_confine else [CONFINE])})
     if not (pool.is_open or pool.cannot_confine):
         advertised |= {CLOSED_HOST}
-    features = trust.of_node(new_node_of(pool.name), pool.name, advertised)
+    features = trust.of_node(new_node_of(pool.name), pool.name, advertised, is_trusted=pool.trusted)
     offer = Offer(
         node=new_node_of(pool.name),
         cpus=resources.cpus,
@@ -39,9 +39,11 @@ def template(pool: MachinePool, trust: Trust = NO_RULES) -> NodeCapacity:
         disk_mb=resources.disk_mb or UNKNOWN_MB,
         gpus=gpus,
         labels={**resources.labels, POOL_LABEL: pool.name},
-        features=features if pool.trusted else features - {TRUSTED},
+        features=features,
     )
-    return NodeCapacity(PlannedNode.of(offer), PLACES, _longest_ms(pool))
+    node = PlannedNode.of(offer)
+    node.pool = pool.name
+    return NodeCapacity(node, PLACES, _longest_ms(pool))
 
 
 def _longest_ms(pool: MachinePool) -> int | None:

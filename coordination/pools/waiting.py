@@ -15,8 +15,7 @@ from coordination.pools.records import MachinePool, RentedMachine
 from coordination.scheduling.fit import need_of, without_hints
 from coordination.scheduling.pending_reasons import shape_of
 from coordination.scheduling.quotas import POPULATOR
-from coordination.scheduling.reasons import tally
-from coordination.scheduling.trust import GRANTED
+from coordination.scheduling.reasons import barred_by_trust, tally
 from coordination.scheduling.wall_time import bound_ms_of
 from coordination.wording import count, span
 
@@ -45,9 +44,9 @@ def explain(
     if reason.code == pending.NO_ROUTE:  # a pool that can help has requested machines
         return reason.with_details(*(_note(job, outlook) for outlook in fitting[:MOST_POOLS] if outlook.coming))
     if not fitting:
-        has_no_worker = reason.code == pending.NO_WORKER and not job.need.features.isdisjoint(GRANTED)
-        shown = outlooks[:MOST_POOLS] if never_starts or has_no_worker else []
-        return reason.with_details(*(_misfit(job, outlook) for outlook in shown))
+        barred = [outlook for outlook in outlooks if barred_by_trust(job.need, [outlook.template.node])]
+        shown = barred or (outlooks if never_starts else [])
+        return reason.with_details(*(_misfit(job, outlook) for outlook in shown[:MOST_POOLS]))
     fitting.sort(key=lambda outlook: (not outlook.coming, outlook.pool.price_per_hour))
     notes = "; ".join(_note(job, outlook) for outlook in fitting[:MOST_POOLS])
     if never_starts and any(_can_serve(job, outlook) for outlook in fitting):

@@ -43,7 +43,7 @@ def _warnings(attempt: int, note: Confinement) -> list[JobWarning]:
     if not nodes:
         return [CONFINED(f"attempt {attempt} is confined, because {because}", attempt=attempt)] if because else []
     if "exposed_on" in note:
-        why = f"although {because}; to confine such jobs: p2pctl cluster confinement on --untrusted-code"
+        why = f"although {because}; to confine such jobs: p2pctl cluster confinement on"
     elif because:
         why = f"where it cannot be confined, although {because}"
     else:

@@ -59,6 +59,7 @@ class Candidates:
         self.nodes: dict[str, PlannedNode] = {}
         self.open: set[str] = set()
         self.pooled: set[str] = set()  # the nodes of pools
+        self.has_untrusted = False  # whether the cluster has untrusted nodes
         self.with_end: set[str] = set()  # nodes that leave at a known time
         self.architectures: list[str] = []  # of the nodes and the pools
         self.pool_architectures: dict[str, str] = {}  # of each pool's latest node, which may be gone

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from coordination.findings import pending
 from coordination.findings.finding import Finding
-from coordination.jobs.features import needed_by
+from coordination.jobs.features import TAKES_UNTRUSTED_CODE, needed_by
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
@@ -20,8 +20,9 @@ from coordination.scheduling.fit import Need, Offer, PlannedNode, need_of, witho
 from coordination.scheduling.gangs import GangWait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
 from coordination.scheduling.quotas import account_of
-from coordination.scheduling.reasons import Miss, Unmet, unmet
+from coordination.scheduling.reasons import Miss, Unmet, unmet, why_not_holding
 from coordination.scheduling.running_usage import NEVER
+from coordination.scheduling.trust import gang_sides
 from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
 
@@ -86,8 +87,8 @@ class PendingReasons(NamedTuple):
             if len(cache[text]) == 2:
                 cache[text].append(waits_for(need, missing, self.absent()))
             if awaited := cache[text][2]:
-                upgrade = when_idle.sentences if pending.UPGRADE in when_idle.codes else ()
-                return pending.reason(pending.WAITS, awaited).with_details(*upgrade)
+                remedies = when_idle.sentences if when_idle.codes & pending.HAVE_REMEDY else ()
+                return pending.reason(pending.WAITS, awaited).with_details(*remedies)
         if wait.missing and not wait.is_waived:
             return self._no_route(need, wait)
         if missing > 0:
@@ -142,12 +143,19 @@ class PendingReasons(NamedTuple):
         return f"{text}; it starts in {left} in case it needs no such route (--routes require or ignore)"
 
     def _mixed_now(self, need: Need, wait: GangWait, bound_ms: int) -> Finding | None:
-        """The reason of a gang for which enough nodes are free, but not of one architecture."""
+        """The reason of a gang for which enough nodes are free, but not of one architecture or side."""
         connected = need.routes != "ignore" and not wait.is_waived
         architectures = Architectures(self.planner.candidates, need, bound_ms, self.now_ms, connected=connected)
         free = [node for node in self.nodes if node.fitting(need) is not None]
-        if not architectures.must_agree or architectures.narrow([node.name for node in free]):
+        if not architectures.narrows or architectures.narrow([node.name for node in free]):
             return None
+        if all(len(side) < need.nodes for side in gang_sides({node.name: node.features for node in free})):
+            exposed = next(node for node in free if TAKES_UNTRUSTED_CODE not in node.features)
+            return pending.reason(
+                pending.BUSY,
+                "waits for resources: a gang with an untrusted node needs hosts that can hold untrusted code; "
+                + why_not_holding(exposed).format(exposed.name),
+            )
         described = shortened_list(f"{node.name} ({node.arch or 'unknown'})" for node in free)
         return pending.reason(
             pending.BUSY,

@@ -832,7 +832,7 @@ class Planner:
             usable = self.reserved.usable(candidate, need, lane.number, this.now, lane.bound_ms, may_ignore)
             if usable is not None:
                 found.append(usable)
-                is_enough = len(found) == need.nodes and not architectures.must_agree
+                is_enough = len(found) == need.nodes and not architectures.narrows
                 if is_enough and self.gangs.may_start(lane.need, [member.name for member in found], this.now):
                     return found
         if len(found) < need.nodes:

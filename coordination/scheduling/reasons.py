@@ -5,16 +5,27 @@ The requirements are those of `PlannedNode.admits` and `PlannedNode.fitting`, in
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from coordination.findings import pending
 from coordination.job_warnings import first_of
-from coordination.jobs.features import BASIC, CURRENT_NODE, NO_WAY_OUT, NODE, OF_MACHINE, TAKES_MEMBERS, TRUSTED
+from coordination.jobs.features import (
+    BASIC,
+    CONFINE,
+    CURRENT_NODE,
+    NODE,
+    OF_MACHINE,
+    TAKES_MEMBERS,
+    TAKES_UNTRUSTED_CODE,
+    TRUSTED,
+)
 from coordination.jobs.names import shortened_list
 from coordination.releases import PREVIOUS_RELEASE
-from coordination.scheduling.fit import ARCH_LABEL, WHOLE, Need, PlannedGpu, PlannedNode, may_combine
-from coordination.scheduling.trust import ALLOW
+from coordination.scheduling.fit import ARCH_LABEL, WHOLE, Need, PlannedGpu, PlannedNode, may_combine, need_of
+from coordination.scheduling.secret_releases import Recipient
+from coordination.scheduling.trust import ALLOW, SECRET, SHARED_SECRET, without_granted
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
 
@@ -38,24 +49,14 @@ class Unmet(NamedTuple):
     total: int
 
 
-_OF_TRUST = {
-    TAKES_MEMBERS: Miss(
-        "needs a node that can confine a member's job",
-        0,
-        f"{{}} cannot, and an admin can let a node or pool run it unconfined with `{ALLOW} NAME`",
-        code=pending.CONFINEMENT,
-    ),
-    NO_WAY_OUT: Miss(
-        "needs a host on which it cannot leave its confinement, because the cluster keeps members' jobs and untrusted "
-        "code off open hosts",
-        0,
-        "open or unchecked: {}; see `p2pctl cluster confinement`. An admin's job that an untrusted node took part in "
-        "can be rerun with --trusted-only",
-    ),
-    TRUSTED: Miss(
-        "needs a trusted node, because it runs p2pctl, or it or one of its secrets is trusted-only", 0, "untrusted: {}"
-    ),
+_NEEDS_HOLDING = {
+    TAKES_MEMBERS: "needs a host that can hold a member's job",
+    TAKES_UNTRUSTED_CODE: "needs an untrusted node or a host that can hold untrusted code, because it uses files or "
+    "data of an untrusted node, which --trusted-only would have prevented",
 }
+_UNTRUSTED = Miss(
+    "needs a trusted node, because it runs p2pctl, or it or one of its secrets is trusted-only", 0, "untrusted: {}"
+)
 _OUTDATED_NODE = Miss(
     f"needs an upgraded node, because those of {PREVIOUS_RELEASE} get no new jobs",
     0,
@@ -122,8 +123,16 @@ def misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
 def _feature_misses(need: Need, node: PlannedNode) -> dict[str, Miss]:
     found = {}
     for feature in sorted(need.features - node.features):
-        if feature in _OF_TRUST:
-            found[f"feature {feature}"] = _OF_TRUST[feature]._replace(lacking=node.name)
+        if feature in _NEEDS_HOLDING:
+            has = why_not_holding(node)
+            name = f"feature {feature} {CONFINE in node.features}"
+            found[name] = Miss(_NEEDS_HOLDING[feature], 0, has, node.name, pending.CONFINEMENT)
+        elif feature == TRUSTED:
+            found[f"feature {feature}"] = _UNTRUSTED._replace(lacking=node.name)
+        elif feature.startswith(SECRET):
+            if TRUSTED not in need.features:  # otherwise no release would help
+                miss = _unreleased(node, shared=feature.startswith(SHARED_SECRET))
+                found[miss.wants] = miss
         elif feature in OF_MACHINE:
             found[f"feature {feature}"] = Miss(f"needs {OF_MACHINE[feature]}", 0, "")
         elif feature in BASIC:
@@ -132,6 +141,21 @@ def _feature_misses(need: Need, node: PlannedNode) -> dict[str, Miss]:
         else:
             found[f"feature {NODE}"] = Miss("needs a node", 0, "the external worker {} cannot run it", node.name)
     return found
+
+
+def why_not_holding(node: PlannedNode) -> str:
+    """The `has` of a node that may not run a member's job or untrusted code."""
+    accept = f"an admin can accept the risk with `{ALLOW} {node.pool or node.name}`"
+    if CONFINE not in node.features:
+        return f"{{}} cannot confine jobs (`p2pctl cluster confinement` says why), and {accept}"
+    return f"a job could leave its confinement on {{}}: `p2pctl fleet up --apparmor` fixes Ubuntu hosts, or {accept}"
+
+
+def _unreleased(node: PlannedNode, *, shared: bool) -> Miss:
+    secret, owner = ("a shared secret", "an admin") if shared else ("a secret", "its owner")
+    command = Recipient.of(node.name, node.pool).command(shared=shared)
+    has = f"it is not released to {{}}, which {owner} can change with `{command}`"
+    return Miss(f"needs a trusted node for {secret}", 0, has, node.name, pending.SECRETS)
 
 
 def _release_misses(node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
@@ -215,6 +239,15 @@ def _time_miss(bound_ms: int, node: PlannedNode, now_ms: int) -> Miss:
     left_ms = max(node.leaves_ms - now_ms, 0)
     wants = f"needs {span(bound_ms / 1000)} for its time limit and grace period" if bound_ms else "needs time to run"
     return Miss(wants, left_ms, f"{node.name} leaves in {span(left_ms / 1000)}, before its wall time ends")
+
+
+def barred_by_trust(need: Need, nodes: Iterable[PlannedNode]) -> list[PlannedNode]:
+    """The nodes that the need would fit when they are idle, if the rules of `trust` did not apply."""
+    features = without_granted(need.features)
+    if features == need.features:
+        return []
+    plain = need_of(json.dumps({**need.shape, "features": sorted(features)}))
+    return [node for node in nodes if node.admits(need) is None and node.admits(plain) is not None]
 
 
 def tally(need: Need, nodes: Iterable[PlannedNode], *, idle: bool) -> tuple[str, int, int]:

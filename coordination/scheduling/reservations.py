@@ -149,7 +149,7 @@ class Reservations:
             nodes: Iterable[PlannedNode] = self._candidates.nodes.values()
             if self._candidates.with_end:
                 nodes = [node for node in nodes if may_run(bound_ms, node, earliest)]
-            if architectures.must_agree or (connected and routes.has_gaps):
+            if architectures.narrows or (connected and routes.has_gaps):
                 every = self._best(nodes, need, len(self._candidates.nodes), now, own, behind=behind)
                 options = {option.name: option for option in every}
                 names = architectures.narrow(list(options))

@@ -1,16 +1,18 @@
 """Whether a cluster confines its members' jobs, which is an access record (`p2p.access.records`).
 
-A new cluster starts with the record. One without it confines nothing. Placement applies the record through
+A leader that finds no record turns confinement on before it serves any request. Placement applies the record through
 `coordination.scheduling.trust`.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
 from coordination.access.callers import Role
 from coordination.leader.dispatcher import Dispatcher
+from coordination.migrations.confinement import upgraded
 from coordination.queue.commands import ChangeAccess
 from coordination.scheduling import trust
 from coordination.wording import plain
@@ -18,7 +20,6 @@ from p2p.access import users
 from p2p.access.records import AccessRecords, RecordChange
 
 KIND, NAME = trust.KIND, trust.NAME
-NEW_CLUSTER = {"enabled": True, "untrusted_code": True}
 
 
 def is_on(access: AccessRecords) -> bool:
@@ -44,10 +45,11 @@ def reported(capabilities: Mapping[str, Any] | None, field: str) -> list[str]:
 
 
 async def turn_on_if_unset(access: AccessRecords, dispatcher: Dispatcher) -> None:
-    """For a new cluster's first leader, before its dispatcher is open. A cluster without a token gets the record too,
-    because it may get a token later. Raises Refused and OutcomeUnknown."""
-    if not await dispatcher.ask(lambda reader: reader.access.body(KIND, NAME)):
-        command = ChangeAccess(dispatcher.now_ms(), (RecordChange(KIND, NAME, NEW_CLUSTER).for_journal(),))
+    """For each new leader, before its dispatcher is open. A cluster without a token gets the record too, because it may
+    get a token later. Raises Refused and OutcomeUnknown."""
+    stored = json.loads(await dispatcher.ask(lambda reader: reader.access.body(KIND, NAME)) or "null")
+    if (record := upgraded(stored)) != stored:
+        command = ChangeAccess(dispatcher.now_ms(), (RecordChange(KIND, NAME, record).for_journal(),))
         (sent,) = dispatcher.proposals.send_together([command], dispatcher.voters().level)
         await dispatcher.proposals.answer(sent)
     await access.read_queue()

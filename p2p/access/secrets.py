@@ -21,9 +21,11 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.leader.job_secrets import SecretValues, Wanted
 from coordination.responses import At, says
+from coordination.scheduling.secret_releases import Recipient, covers, owner_and_name, path_of
 from p2p.access import secret_keys, untrusted
 from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.access.secret_keys import DataKeys, decrypt, encrypt
+from p2p.access.secret_releases import SecretReleases
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +43,7 @@ class SecretRecord(TypedDict):
     name: str
     user: SecretOwner
     shared: Annotated[bool, says("whether every member's jobs may use it")]
-    trusted_only: Annotated[bool, says("whether the jobs that use it are kept off untrusted nodes")]
+    trusted_only: Annotated[bool, says("whether it stays on trusted nodes, whatever its owner has released")]
     updated_at: At
     readable: Annotated[bool, says("false if it was stored under another cluster token, and must be set again")]
 
@@ -52,12 +54,13 @@ class Secrets:
 
     def __init__(self, access: AccessRecords, keys: DataKeys) -> None:
         self._access, self._keys = access, keys
+        self.releases = SecretReleases(access)
         self._writing = asyncio.Lock()
         self._checked = False  # whether `maintain` has looked for unreadable secrets
 
     async def put(self, owner: str | None, name: str, value: str, trusted_only: bool | None = None) -> SecretRecord:
         """Creates or replaces a secret, and returns its description. `trusted_only` stays as it is by default."""
-        path = _path(owner, name)
+        path = path_of(owner, name)
         async with self._writing:
             stored = await self._access.stored(KIND)
             if path not in stored and sum(_split(other)[0] == owner for other in stored) >= MAX_PER_OWNER:
@@ -70,16 +73,28 @@ class Secrets:
         return _described(path, record, readable=True)
 
     async def delete(self, owner: str | None, name: str) -> None:
-        """Raises Refused (404) if there is no such secret."""
-        path = _path(owner, name)
-        if not await self._access.stored(KIND, path):
-            whose = f"{owner} has no" if owner else "there is no shared"
-            raise Refused(404, f"{whose} secret {name[:80]!r}", field="name")
-        await self._access.change(RecordChange(KIND, path, None))
+        """Also ends the releases that name the secret. Raises Refused (404) if there is no such secret."""
+        path = path_of(owner, name)
+        await self._record(owner, name)
+        await self._access.change(RecordChange(KIND, path, None), *await self.releases.endings(path.__eq__))
 
     async def deletions_for(self, owner: str) -> list[RecordChange]:
-        """The changes that delete all secrets of a user."""
-        return [RecordChange(KIND, path, None) for path in await self._access.stored(KIND) if _split(path)[0] == owner]
+        """The changes that delete all secrets of a user, and their releases."""
+        own = [path for path in await self._access.stored(KIND) if _split(path)[0] == owner]
+        endings = await self.releases.endings(lambda path: _split(path)[0] == owner)
+        return [*(RecordChange(KIND, path, None) for path in own), *endings]
+
+    async def release(self, owner: str | None, name: str | None, recipient: Recipient) -> None:
+        """Releases one secret, or all present and future ones. Raises Refused (404 and 409)."""
+        if name is not None and (await self._record(owner, name)).get("trusted_only"):
+            raise Refused(409, f"{name} is trusted-only; first set it again with --not-trusted-only", field="name")
+        await self.releases.add(recipient, path_of(owner, name or ""))
+
+    async def _record(self, owner: str | None, name: str) -> Record:
+        for record in (await self._access.stored(KIND, path_of(owner, name))).values():
+            return record
+        whose = f"{owner} has no" if owner else "there is no shared"
+        raise Refused(404, f"{whose} secret {name[:80]!r}", field="name")
 
     async def describe(self) -> list[SecretRecord]:
         """All secrets, without their values."""
@@ -128,24 +143,35 @@ class Secrets:
 
     async def for_attempt(self, user: str | None, names: Mapping[str, str], node: str | None = None) -> SecretValues:
         """The values of a job's `secrets`, for `node` or else for the leader's own use. Raises Refused: 404 if one is
-        missing or unreadable, and 409 if one is trusted-only and the node is untrusted."""
+        missing or unreadable, and 409 if the node is untrusted and may not have one."""
         found = {variable: await self._read(user, name) for variable, name in names.items()}
-        marked = [names[variable] for variable, (_, record) in found.items() if record.get("trusted_only")]
-        if marked and node and (CALLER.get().via == "worker" or await self._access.stored(untrusted.KIND, node)):
-            raise Refused(409, f"the secret {marked[0]} is trusted-only, and {node} is an untrusted node")
-        stored = [(variable, record["value"]) for variable, (_, record) in sorted(found.items())]
+        if node:
+            await self._check_recipient(node, {path: record for _, record, path in found.values()})
+        stored = [(variable, record["value"]) for variable, (_, record, _) in sorted(found.items())]
         version = hashlib.sha256(repr(stored).encode())
         return SecretValues({variable: secret[0] for variable, secret in found.items()}, version.hexdigest())
 
-    async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, Record]:
-        """A value in clear and its record. `variable` is given at submission, when `name` may be a mistyped value."""
+    async def _check_recipient(self, node: str, secrets: Mapping[str, Record]) -> None:
+        """Placement has checked the same, but the owner may have changed a secret or a release since."""
+        record = (await self._access.stored(untrusted.KIND, node)).get(node)
+        if record is None and CALLER.get().via != "worker":
+            return
+        released = await self.releases.paths_for(record or {})
+        for path, secret in secrets.items():
+            if secret.get("trusted_only") or not covers(released, path):
+                problem = "trusted-only" if secret.get("trusted_only") else "not released"
+                raise Refused(409, f"the secret {_split(path)[1]} is {problem}, and {node} is an untrusted node")
+
+    async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, Record, str]:
+        """A value in clear, its record and its path. `variable` is given at submission, when `name` may be a mistyped
+        value."""
         for owner in dict.fromkeys((user, None)):
-            for path, record in (await self._access.stored(KIND, _path(owner, name))).items():
+            for path, record in (await self._access.stored(KIND, path_of(owner, name))).items():
                 value = await self._decrypt(path, record, await self._access.stored(secret_keys.KIND, record["key"]))
                 if value is None:
                     command = f"p2pctl jobs secrets set {'' if owner else '--shared '}{name}"
                     raise Refused(404, f"the secret {name} {UNREADABLE}; set it again with `{command}`")
-                return value, record
+                return value, record, path
         raise Refused(404, _missing(user, name, variable or name))
 
     async def _decrypt(self, path: str, record: Record, keys: Mapping[str, Record]) -> str | None:
@@ -171,12 +197,8 @@ def _missing(user: str | None, name: str, variable: str) -> str:
     )
 
 
-def _path(owner: str | None, name: str) -> str:
-    return f"{owner or ''}/{name}"
-
-
 def _split(path: str) -> tuple[str | None, str]:
-    owner, _, name = path.rpartition("/")
+    owner, name = owner_and_name(path)
     return owner or None, name
 
 

@@ -77,7 +77,7 @@ async def open_queue(node: NodeParts) -> None:
         node.alerts,
         node.notifier,
         node.clock.now_ms,
-        before_leading=partial(_finish_founding, node),
+        before_leading=partial(_journal_defaults, node),
     )
 
 
@@ -91,10 +91,10 @@ async def join_cluster(node: NodeParts) -> None:
         await node.leadership_change.wait_for_first(node.cluster.is_sole_voter, node.shutdown)
 
 
-async def _finish_founding(node: NodeParts) -> None:
-    """Journals the defaults of a cluster that this node has just founded. It is still the only voter."""
+async def _journal_defaults(node: NodeParts) -> None:
+    """For a cluster that this node has just founded, or that an earlier release has left without them."""
+    await confinement.turn_on_if_unset(node.access, node.dispatcher)
     if node.cluster.founding.is_unfinished(node.cluster.cluster):
-        await confinement.turn_on_if_unset(node.access, node.dispatcher)
         await asyncio.to_thread(node.cluster.founding.finish)
 
 

@@ -208,13 +208,12 @@ def test_printed_command_closes_the_host_at_the_first_restart_without_jobs(host,
     assert not node.restart_during_a_job(), "the runner has the profile"
 
 
-def test_job_of_a_member_waits_while_the_cluster_avoids_its_open_host():
+def test_job_of_a_member_waits_until_its_open_host_is_allowed():
     with Lab([replace(HOST, kernel=UBUNTU_24_04)], preinstalled=True) as lab:
         lab.install()
         lab.up()
-        assert "have not been checked: box-1" in lab.laptop.run("p2pctl cluster confinement on --avoid-open-hosts")
         job = lab.member.run("p2pctl submit --no-cwd -- true").strip()
         lab.laptop.run("p2pctl submit --no-cwd --wait -- true")
-        assert "open or unchecked: box-1" in lab.member.run(f"p2pctl why {job}")
-        assert "box-1 is open" in lab.laptop.run("p2pctl cluster confinement off --avoid-open-hosts")
+        assert "could leave its confinement on box-1" in lab.member.run(f"p2pctl why {job}")
+        assert "box-1 is open" in lab.laptop.run("p2pctl cluster confinement allow box-1")
         lab.member.run(f"p2pctl wait {job}")

@@ -11,7 +11,7 @@ from typing import Any
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs import series
 from coordination.jobs.values.indexes import parse
-from coordination.leader import ended_services, quota_rules, space_holds, trust_rules
+from coordination.leader import ended_services, quota_rules, space_holds, trust_rules, trust_warnings
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
 from coordination.leader.submitting import components, image_tags, named_files
@@ -82,11 +82,12 @@ class Submitter:
         if check_quota:
             quota_rules.check_jobs(leader.rounds.planner.quotas, jobs, batch=batch)
         jobs, about_images = image_tags.prepared(leader, jobs)
-        if (trust := leader.rounds.trust).restricts:
-            submission.steps.warnings += trust_rules.warnings(trust, leader.rounds.planner.candidates, jobs)
         if submission.originals:
             jobs, about_secrets = await leader.ask(partial(trust_rules.with_authors, jobs, submission.originals))
             submission.steps.warnings += about_secrets
+        submission.steps.warnings += trust_warnings.of_jobs(
+            leader.rounds.trust, leader.rounds.planner, jobs, leader.hooks.possible_nodes
+        )
         if submission.continued:
             jobs, about_earlier = await leader.ask(partial(components.with_earlier_files, jobs, submission.continued))
             submission.steps.warnings += about_earlier

@@ -14,6 +14,7 @@ from coordination.queue import commands as c
 
 USER = "user"  # the kind of a user's record (`p2p.access.users`)
 UNTRUSTED_NODE = "untrusted_node"  # `p2p.access.untrusted`
+POOL = "pool"  # `p2p.features.pools.store`
 MAX_PER_KIND = 10_000
 _VERSION = ("", "version")  # the row that counts the changes
 _BODY = "SELECT body FROM access WHERE kind = ? AND name = ?"

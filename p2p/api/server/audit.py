@@ -32,7 +32,7 @@ _OF_NODES = (caller_header.HEADER, DIRECT, ASKER)  # a request with one of these
 _NAMED = (
     "id", "ids", "jobs", "name", "user", "role", "node", "to", "alert", "kind", "group", "array", "root", "version",
     "gpus", "cpus", "shared", "include_running", "remove", "signal", "enabled", "allow", "disallow", "trusted_only",
-    "trusted", "dry_run",
+    "trusted", "dry_run", "pool", "withdraw",
 )  # fmt: skip
 
 

@@ -10,7 +10,7 @@ import typer
 from coordination import confinement_gaps
 from coordination.jobs.names import shortened_list
 from coordination.wording import count
-from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing
 from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import Table, plain
 from p2p.system.errors import CliError, CommandFailed
@@ -21,7 +21,6 @@ app = typer.Typer(
 )
 
 COMMAND = "p2pctl cluster confinement"
-TURN_ON = f"{COMMAND} on --untrusted-code"
 MOST_JOBS = 20
 Name = Annotated[str, argument("NAME", "Name of a node or a pool.")]
 
@@ -37,54 +36,25 @@ def confinement(call: Invocation) -> CommandResult:
 
 
 @command(app, "on")
-def on(
-    call: Invocation,
-    untrusted_code: Annotated[
-        bool, flag("--untrusted-code", "Also confine jobs that may run code of an untrusted node or a member.")
-    ] = False,
-    avoid_open_hosts: Annotated[
-        bool,
-        flag(
-            "--avoid-open-hosts",
-            "Keep members' jobs and untrusted code off hosts where they can leave their confinement. "
-            "Implies --untrusted-code.",
-        ),
-    ] = False,
-) -> CommandResult:
-    """Confine the jobs of users who are not admins, and give new pools and invites a worker's credential.
+def on(call: Invocation) -> CommandResult:
+    """Confine members' jobs and untrusted code, and give new pools and invites a worker's credential.
 
-    Running attempts, and existing pools and machines, stay as they are.
-    --untrusted-code covers jobs that start from files of an untrusted node, and an admin's reruns of members' jobs.
+    This is the default. Running attempts, and existing pools and machines, stay as they are.
     """
-    change = {"enabled": True}
-    if untrusted_code or avoid_open_hosts:
-        change["untrusted_code"] = True
-    if avoid_open_hosts:
-        change["avoid_open_hosts"] = True
-    return _request(call, change)
+    return _request(call, {"enabled": True})
 
 
 @command(app, "off")
-def off(
-    call: Invocation,
-    untrusted_code: Annotated[bool, flag("--untrusted-code", "Only undo `on --untrusted-code`.")] = False,
-    avoid_open_hosts: Annotated[bool, flag("--avoid-open-hosts", "Only let jobs run on open hosts again.")] = False,
-) -> CommandResult:
-    """Stop confining members' jobs. Any member can then read the cluster token and become an admin."""
-    change = {}
-    if untrusted_code:
-        change["untrusted_code"] = False
-    if avoid_open_hosts:
-        change["avoid_open_hosts"] = False
-    return _request(call, change or {"enabled": False})
+def off(call: Invocation) -> CommandResult:
+    """Stop confining jobs. Any member can then read the cluster token and become an admin."""
+    return _request(call, {"enabled": False})
 
 
 @command(app, "allow")
 def allow(call: Invocation, name: Name) -> CommandResult:
-    """Let a node, or the machines of a pool, run members' jobs unconfined if it cannot confine them.
+    """Let a node, or the machines of a pool, run members' jobs and untrusted code even if it cannot hold them.
 
     Such a job can read everything that the node can, including its token and the secrets of other jobs there.
-    The node or pool is also exempt from `on --avoid-open-hosts`.
     """
     return _request(call, {"allow": name})
 
@@ -134,11 +104,10 @@ def _shown(state: JsonObject) -> list[str | Table]:
         if state["enabled"]
         else f"confinement is off: a member's job can read the cluster token; to turn it on: {COMMAND} on"
     ]
-    if state["enabled"]:
-        effect = "are confined" if state["untrusted_code"] else f"only get a warning; to confine them: {TURN_ON}"
-        lines.append(f"jobs that start from files of an untrusted node, and admins' reruns of members' jobs, {effect}")
-        if state["avoid_open_hosts"]:
-            lines.append(f"members' jobs and untrusted code avoid open hosts; to exempt one: {COMMAND} allow NAME")
+    if state["enabled"] and state["untrusted_code"]:  # they differ under a leader of 0.6.0
+        lines.append(
+            "jobs that start from files of an untrusted node, and admins' reruns of members' jobs, are confined"
+        )
     rows = [
         [row["node"], "worker's" if row["untrusted"] else "cluster token", _verdict(row, is_on=state["enabled"])]
         for row in state["nodes"]
@@ -147,7 +116,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
         lines.append(Table(("NODE", "CREDENTIAL", "CAN CONFINE"), rows, wide=("CAN CONFINE",)))
     if rows and all(not row["open"] and not row["cannot_confine"] for row in state["nodes"]):
         lines.append("no node reports an open host")
-    if any(row["cannot_confine"] and not row["allowed"] for row in state["nodes"]):
+    if any(row["cannot_confine"] and row["avoided"] for row in state["nodes"]):
         lines.append(f"to let a node or pool that cannot confine run members' jobs anyway: {COMMAND} allow NAME")
     if state["enabled"] and state["members"]:
         lines.append(f"to list the nodes' variables that confined jobs do not inherit: {COMMAND} --json")

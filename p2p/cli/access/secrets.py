@@ -11,7 +11,7 @@ import typer
 
 from config import documents, secret_names
 from coordination.wording import clock
-from p2p.cli.access import secret_input
+from p2p.cli.access import secret_input, secret_releases
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -27,9 +27,13 @@ TrustedOnly = Annotated[
     bool | None,
     flag(
         "--trusted-only/--not-trusted-only",
-        "Whether the secret and the jobs that use it are kept off untrusted nodes (default: as before, or else not).",
+        "Whether the secret stays on trusted nodes despite any `release` (default: as before, or else not).",
     ),
 ]
+OneOrAll = Annotated[str | None, argument("[NAME]", "Name of a secret (default: all present and future ones).")]
+Pool = Annotated[str | None, option("--pool", "POOL", "Pool of untrusted machines.")]
+Node = Annotated[str | None, option("--node", "NODE", "Invited untrusted machine.")]
+AllShared = Annotated[bool, flag("--shared", "The shared secrets instead of yours (admins only).")]
 
 
 @listing(app)
@@ -38,12 +42,13 @@ def secrets(call: Invocation) -> CommandResult:
     """List your secrets and the shared ones, without their values. Admins see those of all users."""
     response = call.client().get("/secrets")
     found = response["secrets"]
+    releases = secret_releases.lines(response.get("releases", []))  # a leader of 0.6.0 has none
     if not found:
-        return CommandResult(response, ["there are no secrets; add one with: p2pctl jobs secrets set NAME"])
+        return CommandResult(response, ["there are no secrets; add one with: p2pctl jobs secrets set NAME", *releases])
     rows = [
         (secret["name"], secret["user"] or "(shared)", clock(secret["updated_at"]), _state(secret)) for secret in found
     ]
-    lines: list[str | Table] = [Table(("NAME", "USER", "UPDATED", "STATE"), rows)]
+    lines: list[str | Table] = [Table(("NAME", "USER", "UPDATED", "STATE"), rows), *releases]
     if not all(secret["readable"] for secret in found):
         lines.append(
             "unreadable secrets were stored under another cluster token or key file; "
@@ -94,16 +99,68 @@ def delete(call: Invocation, name: Name, shared: Shared = False, user: User = No
     return CommandResult(response, [f"deleted {_shown(name, response)}"])
 
 
+@command(app, "release")
+def release(
+    call: Invocation,
+    name: OneOrAll = None,
+    pool: Pool = None,
+    node: Node = None,
+    shared: AllShared = False,
+    user: User = None,
+) -> CommandResult:
+    """Let untrusted machines run the jobs that need your secrets. Whoever controls such a machine can read them.
+
+    Without NAME, this covers all your present and future secrets that are not trusted-only, including the credentials
+    that are found in a job. A release ends when its pool or node is removed.
+    """
+    response = _change_release(call, name, pool, node, _owner_query(shared=shared, user=user), withdraw=False)
+    return CommandResult(response, [*secret_releases.lines([response])])
+
+
+@command(app, "withdraw")
+def withdraw(
+    call: Invocation,
+    name: OneOrAll = None,
+    pool: Pool = None,
+    node: Node = None,
+    shared: AllShared = False,
+    user: User = None,
+) -> CommandResult:
+    """Undo `release`. Running attempts keep the values that they have."""
+    response = _change_release(call, name, pool, node, _owner_query(shared=shared, user=user), withdraw=True)
+    said = f"not released to {secret_releases.recipient(response)}: {secret_releases.subject(response)}"
+    return CommandResult(response, [terminal.plain(said), "replace the values that its machines must no longer use"])
+
+
+def _change_release(
+    call: Invocation, name: str | None, pool: str | None, node: str | None, query: str, *, withdraw: bool
+) -> JsonObject:
+    if (pool is None) == (node is None):
+        raise Usage("pass either --pool or --node", "`p2pctl nodes` shows the untrusted nodes")
+    if name is not None:
+        _check_name(name)
+    body = {"name": name, "pool": pool, "node": node, "withdraw": withdraw or None}
+    return call.client().post(secret_releases.PATH + query, {key: its for key, its in body.items() if its is not None})
+
+
 def _path(name: str, *, shared: bool, user: str | None) -> str:
+    _check_name(name)
+    return f"/secrets/{name}{_owner_query(shared=shared, user=user)}"
+
+
+def _check_name(name: str) -> None:
     """The errors do not quote `name`, which may be ``NAME=VALUE`` or a value."""
     if "=" in name:
         raise Usage("NAME cannot include a value", "the value is read from standard input or a prompt")
     if not secret_names.NAME.fullmatch(name):
         raise Usage(f"NAME: {secret_names.NAME_RULE}")
+
+
+def _owner_query(*, shared: bool, user: str | None) -> str:
     if shared and user is not None:
         raise Usage("--user: cannot be combined with --shared")
     query = {"shared": "1"} if shared else {} if user is None else {"user": user}
-    return f"/secrets/{name}?{urlencode(query)}".removesuffix("?")
+    return f"?{urlencode(query)}".removesuffix("?")
 
 
 def _shown(name: str, response: JsonObject) -> str:

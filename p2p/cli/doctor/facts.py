@@ -155,7 +155,6 @@ class ConfinementFacts:
     members: int = 0
     trusted_pools: tuple[str, ...] = ()
     unconfined_jobs: int = 0
-    is_exposed: bool = False  # an admin's job may run untrusted code, which the cluster could confine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

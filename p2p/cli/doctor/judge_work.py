@@ -230,17 +230,14 @@ def archive(c: ClusterFacts) -> list[Finding]:
 def confinement(c: ClusterFacts) -> list[Finding] | None:
     """Only warnings, because a cluster works without it."""
     state, command = c.confinement, "p2pctl cluster confinement"
-    if state is None or not (state.members or state.trusted_pools or state.is_exposed):
+    if state is None or not (state.members or state.trusted_pools):
         return None
-    if not state.is_on and (state.members or state.trusted_pools):
+    if not state.is_on:
         who = ["members' jobs"] * bool(state.members) + ["the machines of pools"] * bool(state.trusted_pools)
         says = f"confinement is off, so {' and '.join(who)} can read the cluster token"
         return [warning("confinement", says, f"{command} on")]
     if state.unconfined_jobs:
         return [warning("confinement", "some jobs of members started earlier, and still run unconfined", command)]
-    if state.is_exposed:
-        says = "an admin's job runs unconfined if it starts from files of an untrusted node, or reruns a member's job"
-        return [warning("confinement", says, f"{command} on --untrusted-code")]
     return []
 
 

@@ -125,13 +125,11 @@ def _populator(details: dict[str, Any]) -> PopulatorFacts:
 
 
 def _confinement(page: dict[str, Any]) -> ConfinementFacts:
-    has_untrusted = bool(whole(page.get("members"))) or any(row.get("untrusted") for row in rows(page.get("nodes")))
     return ConfinementFacts(
         is_on=page.get("enabled") is True,
         members=whole(page.get("members")),
         trusted_pools=names(page.get("trusted_pools")),
         unconfined_jobs=len(rows(page.get("unconfined_jobs"))),
-        is_exposed=has_untrusted and not page.get("untrusted_code"),
     )
 
 

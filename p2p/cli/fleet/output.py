@@ -34,7 +34,7 @@ def open_hosts(inventory: Inventory, result: JsonObject, *, tried_sudo: bool = F
     """Names the hosts on which a job can leave its confinement, and says how to close each."""
     option = _inventory_option(inventory)
     found = result.get("open_hosts", {})
-    lines = [confinement_gaps.open_warning(list(found))] if found else []
+    lines = [confinement_gaps.open_notice(list(found))] if found else []
     busy = {row["host"] for row in result["nodes"] if row.get("jobs")}
     hosts_by_command: dict[str, list[str]] = {}
     for name, remedy in found.items():
@@ -59,7 +59,7 @@ def open_hosts(inventory: Inventory, result: JsonObject, *, tried_sudo: bool = F
         )
         lines.append(f"    {command}")
     if found:
-        lines.append(f"  {confinement_gaps.AVOID} (see {confinement_gaps.PAGE})")
+        lines.append(f"  {confinement_gaps.ACCEPT} (see {confinement_gaps.PAGE})")
     for name, error in result.get("unchecked_hosts", {}).items():
         lines.append(f"warning: it is not known whether a job can leave its confinement on {name} ({error})")
     return [plain(line) for line in lines]

@@ -21,6 +21,8 @@ from coordination.pools.records import MachineState, RentedMachine
 from coordination.pools.template import template
 from coordination.pools.troubles import PoolTroubles
 from coordination.pools.waiting import Outlook, explain
+from coordination.scheduling.fit import PlannedNode
+from coordination.scheduling.trust import NO_RULES
 from p2p.cluster.cluster import Cluster
 from p2p.features.pools import joining, report
 from p2p.features.pools.observer import PoolObserver
@@ -53,6 +55,7 @@ class PoolsLoop(Loop):
         self._pruned_ms = 0
         self._calls.keep_only({}, {})
         self._outlooks: list[Outlook] = []
+        self._outlooks_trust = NO_RULES  # the rules that their templates follow
         self.report: report.PoolList | None = None  # as of the last iteration; None on a follower
 
     @property
@@ -64,7 +67,17 @@ class PoolsLoop(Loop):
         return bool(self._outlooks)
 
     def explain(self, reason: Finding, record: JobRecord) -> Finding:
-        return explain(reason, record, self._outlooks, self._dispatcher.rounds.trust.of_job(record))
+        return explain(reason, record, self._current_outlooks(), self._dispatcher.rounds.trust.of_job(record))
+
+    def possible_nodes(self) -> list[PlannedNode]:
+        return [outlook.template.node for outlook in self._current_outlooks() if not outlook.pool.removing]
+
+    def _current_outlooks(self) -> list[Outlook]:
+        """A job that is submitted right after a release of secrets must not be told that it lacks one."""
+        if (trust := self._dispatcher.rounds.trust) is not self._outlooks_trust:
+            self._outlooks = [outlook._replace(template=template(outlook.pool, trust)) for outlook in self._outlooks]
+            self._outlooks_trust = trust
+        return self._outlooks
 
     def describe(self, stored: StoredPools) -> report.PoolList:
         return report.describe(stored, self._calls, self._observer, self._dispatcher.now_ms())
@@ -170,7 +183,7 @@ class PoolsLoop(Loop):
             coming = [(machine, report.progress(machine, calls)) for machine in machines if machine.state.is_coming]
             room = limits.headroom(pool, machines, facts.now_ms, calls.list_errors.get(name, ""))
             outlooks.append(Outlook(pool, template(pool, facts.trust), room, coming))
-        self._outlooks = outlooks
+        self._outlooks, self._outlooks_trust = outlooks, facts.trust
         obstacles = {name: report.release_obstacle(machine, calls) for name, machine in stored.machines.items()}
         for name in stored.machines:
             if (left := observer.remaining(name)) is not None and left.blocked:

@@ -10,10 +10,11 @@ from dataclasses import asdict, fields
 from typing import Any, NamedTuple
 
 from coordination.pools.records import Losses, MachinePool, MachineState, OfferedResources, RentedMachine
+from coordination.queue.tables.access import POOL
 from p2p.access import untrusted
 from p2p.access.records import AccessRecords, Record, RecordChange
 
-POOL, MACHINE, PAST_MACHINE, COUNTER = "pool", "machine", "past_machine", "machine_counter"
+MACHINE, PAST_MACHINE, COUNTER = "machine", "past_machine", "machine_counter"
 KEPT_MS, MOST_PAST = 30 * 86_400_000, 9_000
 ENDED_MS = 3_600_000  # how long a worker's credential that has ended stays on record
 

@@ -1,5 +1,5 @@
-"""Confinement is on in a cluster that this build founds, and off in one that a release has founded. The admin learns
-where it is not complete."""
+"""Confinement is on in a cluster that this build founds, and in one that a release has left without a record. The
+admin learns where it is not complete."""
 
 from __future__ import annotations
 
@@ -61,13 +61,14 @@ def test_founder_that_died_before_its_first_term_turns_it_on_even_without_a_toke
 
 
 @pytest.mark.campaign("variants")
-def test_empty_cluster_of_a_release_stays_off_after_an_upgrade_and_a_restore(cluster, release, tmp_path):
+def test_upgrade_turns_it_on_and_a_restore_keeps_the_admins_choice(cluster, release, tmp_path):
     node = cluster.make("n1", "--no-worker", prefix=release)
     node.start()
     node.kill()
     node.prefix = []
     node.start()
-    assert "ann's jobs are not confined" in done(node, "cluster", "users", "add", "ann").err
+    assert "ann's jobs are confined" in done(node, "cluster", "users", "add", "ann").err
+    assert "confinement is off" in done(node, "cluster", "confinement", "off").out
     findings = p2pctl("--json", "cluster", "doctor", via=node, cwd=node.folder, P2P_TOKEN=TOKEN).out
     assert '"level": "warning"' in findings and '"fix": "p2pctl cluster confinement on"' in findings
     done(node, "cluster", "backup", tmp_path / "backup")
@@ -76,6 +77,21 @@ def test_empty_cluster_of_a_release_stays_off_after_an_upgrade_and_a_restore(clu
     done(node, "cluster", "restore", tmp_path / "backup", "--data-dir", restored.data, "--node-id", "r1")
     restored.start()
     assert not is_on(restored)
+
+
+def test_members_job_waits_on_stock_ubuntu_until_an_admin_accepts_the_risk(cluster, tmp_path):
+    needs("gcc")
+    node = cluster.make("n1")
+    node.environment = {"LD_PRELOAD": str(kernels.UBUNTU_24_04.library(tmp_path)), "P2P_CONTAINER_ENGINE": "none"}
+    node.start()
+    member = done(node, "--json", "cluster", "users", "add", "ann").json["token"]
+    done(node, "submit", "--wait", "--no-cwd", "--", "true")
+    submitted = done(node, "submit", "--no-cwd", "--", "true", token=member)
+    for text in (submitted.err, done(node, "why", submitted.id, token=member).out):
+        assert "p2pctl fleet up --apparmor" in text and "p2pctl cluster confinement allow n1" in text
+    assert node.job(submitted.id)["attempt"] == 0
+    done(node, "cluster", "confinement", "allow", "n1")
+    assert node.wait_for(submitted.id, "completed", "failed")["exit_code"] == 0
 
 
 def test_way_out_raises_an_alert_and_why_names_it(tmp_path):

@@ -104,6 +104,21 @@ def test_node_is_shown_as_untrusted_and_gets_no_trusted_only_job_or_secret(own, 
         said("cancel", submitted.id)
 
 
+def test_job_with_a_secret_waits_until_the_printed_command_releases_it(own, guest, tmp_path):
+    def said(*words, stdin=""):
+        return inside.p2pctl(*words, stdin=stdin, cwd=tmp_path, **client_of(own))
+
+    said("jobs", "secrets", "set", "HF_TOKEN", stdin="made-up-secret")
+    submitted = said("submit", "--no-folder", "--secret", "HF_TOKEN", "--", "sh", "-c", "echo ${#HF_TOKEN}")
+    assert own.job(submitted.id)["attempt"] == 0
+    (command,) = re.findall("`p2pctl (jobs secrets release --node guest)`", submitted.err)
+    assert "released to the node guest: all present and future secrets of" in said(*command.split()).out
+    assert own.wait_for(submitted.id, "completed", "failed")["worker"] == "guest"
+    assert wait_until(lambda: log_of(own, submitted.id)) == "14\n"
+    assert said("jobs", "secrets", "withdraw", "--node", "guest").code == cli.DONE
+    assert "released" not in said("jobs", "secrets").out
+
+
 def test_node_has_no_address_vote_or_start_command_whatever_its_settings(own, guest):
     shown = wait_until(lambda: (found := row(own, "guest"))["resources"] and found)
     assert (shown["address"], shown["role"]) == (None, "worker")

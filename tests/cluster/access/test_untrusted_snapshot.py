@@ -45,8 +45,8 @@ def test_job_that_resumes_from_an_untrusted_node_can_neither_read_the_token_nor_
         private = own.submit(command=["true"], inputs={"in": f"file://{token_file}"}, confine=True, max_attempts=1)
         assert "it was confined, because it was submitted with" in own.wait_for(private, "completed", "failed")["error"]
 
-        turned_off = inside.p2pctl("cluster", "confinement", "off", "--untrusted-code", **client).out
-        assert "confinement is on" in turned_off and "only get a warning" in turned_off
+        turned_off = inside.p2pctl("cluster", "confinement", "off", **client).out
+        assert "confinement is off" in turned_off
         assert inside.p2pctl("retry", job, **client).code == cli.DONE
         assert "attempt 3 started unconfined on n1" in inside.p2pctl("wait", job, **client).out
         assert own.token in log_of(own, job), "without confinement, the forged checkpoint works"

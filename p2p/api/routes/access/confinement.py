@@ -13,6 +13,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs import features
 from coordination.jobs.field_types import ShortWord, StrictModel
 from coordination.leader.dispatcher import Dispatcher
+from coordination.migrations.confinement import upgraded
 from coordination.reads.reader import QueueReader
 from coordination.responses import says
 from coordination.wording import plain
@@ -25,23 +26,14 @@ from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 routes = Routes()
 
 MOST_ALLOWED, MOST_JOBS = 1_000, 1_000
-_UNTRUSTED_CODE = (
-    "whether `enabled` also confines a job that starts from files of an untrusted node, and an admin's rerun of a "
-    "member's job; otherwise they get a warning"
-)
-_AVOID_OPEN_HOSTS = (
-    "whether the jobs that `enabled` and `untrusted_code` confine wait for a node that is allowed, or that reports a "
-    "host which is not open"
-)
+_AS_ENABLED = "equals `enabled`; clients of 0.6.0 read it"
 
 
 class ConfinementChange(StrictModel):
     """What to change. Anything that is absent or null stays as it is."""
 
-    enabled: bool | None = Field(None, description="whether members' jobs are confined")
-    untrusted_code: bool | None = Field(None, description=_UNTRUSTED_CODE)
-    avoid_open_hosts: bool | None = Field(None, description=_AVOID_OPEN_HOSTS)
-    allow: ShortWord | None = Field(None, description="a node or pool that may run them unconfined if it has to")
+    enabled: bool | None = Field(None, description="whether members' jobs and untrusted code are confined")
+    allow: ShortWord | None = Field(None, description="a node or pool that may run them even if it cannot hold them")
     disallow: ShortWord | None = Field(None, description="a node or pool for which `allow` is undone")
 
 
@@ -53,7 +45,7 @@ class ConfiningNode(TypedDict):
     gaps: Annotated[list[str], says("what a confined job can do there, and cannot on every host")]
     open: Annotated[bool, says("whether it reports that a confined job can reach all Unix sockets of its Unix user")]
     ways_out: Annotated[list[str], says("programs through whose sockets a confined job could leave its confinement")]
-    avoided: Annotated[bool, says("whether `avoid_open_hosts` keeps jobs off it")]
+    avoided: Annotated[bool, says("whether it gets no member's job, because it cannot hold one")]
     allowed: Annotated[bool, says("whether it or its pool is in `allowed`")]
     untrusted: Annotated[bool, says("whether it has a worker's credential in place of the cluster token")]
 
@@ -67,11 +59,11 @@ class Confinement(TypedDict):
     """The state of confinement."""
 
     enabled: bool
-    untrusted_code: Annotated[bool, says(_UNTRUSTED_CODE)]
-    avoid_open_hosts: Annotated[bool, says(_AVOID_OPEN_HOSTS)]
+    untrusted_code: Annotated[bool, says(_AS_ENABLED)]
+    avoid_open_hosts: Annotated[bool, says(_AS_ENABLED)]
     has_token: Annotated[bool, says("false if the cluster has no token, and therefore neither users nor credentials")]
     members: Annotated[int, says("number of users who are not admins")]
-    allowed: Annotated[list[str], says("nodes and pools that run members' jobs even if they cannot confine them")]
+    allowed: Annotated[list[str], says("nodes and pools that run members' jobs even if they cannot hold them")]
     nodes: list[ConfiningNode]
     trusted_pools: Annotated[list[str], says("pools whose machines get the cluster token")]
     unconfined_jobs: Annotated[
@@ -101,17 +93,15 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     they are."""
     node = context(request)
     if not body.model_dump(exclude_none=True):
-        raise InvalidInput(
-            "(body)", "must have at least one of enabled, untrusted_code, avoid_open_hosts, allow and disallow"
-        )
+        raise InvalidInput("(body)", "must have at least one of enabled, allow and disallow")
     before = (await node.access.stored(confinement.KIND)).get(confinement.NAME)
-    record = {"enabled": False, "allowed": [], **(before or {})}
+    record = {"allowed": [], **upgraded(before)}
     if body.disallow is not None and body.disallow not in record["allowed"]:
         raise Refused(409, f"{body.disallow} is not among the allowed nodes and pools", field="disallow")
     record["allowed"] = sorted({*record["allowed"], *filter(None, [body.allow])} - {body.disallow})
     if len(record["allowed"]) > MOST_ALLOWED:
         raise Refused(409, f"{MOST_ALLOWED} nodes and pools are allowed already", field="allow")
-    record |= body.model_dump(include={"enabled", "untrusted_code", "avoid_open_hosts"}, exclude_none=True)
+    record |= body.model_dump(include={"enabled"}, exclude_none=True)
     await node.access.change(RecordChange(confinement.KIND, confinement.NAME, record, expected=before))
     return answer(request, await _report(node))
 
@@ -122,8 +112,8 @@ async def _report(node: Context) -> Confinement:
     has_token = node.token.current is not None
     return {
         "enabled": bool(record.get("enabled")),
-        "untrusted_code": bool(record.get("untrusted_code")),
-        "avoid_open_hosts": bool(record.get("avoid_open_hosts")),
+        "untrusted_code": bool(record.get("enabled")),
+        "avoid_open_hosts": bool(record.get("enabled")),
         "has_token": has_token,
         "members": sum(user["role"] != "admin" for user in stored[users.USER].values()),
         "allowed": record.get("allowed", []),
@@ -143,7 +133,7 @@ def _nodes(node: Context) -> list[ConfiningNode]:
             "gaps": confinement.reported(node.cluster.capabilities_of(name), "gaps"),
             "open": features.OPEN_HOST in capacity.free.features,
             "ways_out": confinement.reported(node.cluster.capabilities_of(name), "ways_out"),
-            "avoided": rounds.trust.avoids_open_hosts and features.NO_WAY_OUT not in rounds.features_of(name),
+            "avoided": features.TAKES_MEMBERS not in rounds.features_of(name),
             "allowed": rounds.trust.allows(name, capacity.pool),
             "untrusted": name in rounds.trust.untrusted,
         }

@@ -1,4 +1,4 @@
-"""``/secrets``: sets, lists and deletes secrets. No route returns a value."""
+"""``/secrets``: sets, lists, releases and deletes secrets. No route returns a value."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from typing_extensions import TypedDict
 from config import secret_names, submitter
 from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.field_types import StrictModel
+from coordination.jobs.field_types import SecretName, ShortWord, StrictModel
 from coordination.jobs.validation import validated
 from coordination.responses import AsOf, says
+from coordination.scheduling.secret_releases import Recipient, path_of
+from p2p.access.secret_releases import SecretRelease
 from p2p.access.secrets import SecretOwner, SecretRecord
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.bodies import read_object
@@ -34,14 +36,24 @@ class SecretValue(StrictModel):
 
     value: str = Field(min_length=1, repr=False, description="text of at most 64 KiB, stored exactly as given")
     trusted_only: bool | None = Field(
-        None, description="whether the jobs that use it are kept off untrusted nodes; null: as before, or else false"
+        None, description="whether it stays on trusted nodes despite any release; null: as before, or else false"
     )
+
+
+class ReleaseChange(StrictModel):
+    """Which secrets to release or withdraw, and for which untrusted machines."""
+
+    name: SecretName | None = Field(None, description="the secret; null: all present and future ones of the owner")
+    pool: ShortWord | None = Field(None, description="a pool")
+    node: ShortWord | None = Field(None, description="an invited machine, instead of a pool")
+    withdraw: bool = Field(False, description="whether to undo the release")
 
 
 class SecretList(TypedDict):
     """Secrets, sorted by owner and name."""
 
     secrets: list[SecretRecord]
+    releases: list[SecretRelease]
     as_of: AsOf
 
 
@@ -55,11 +67,17 @@ class DeletedSecret(TypedDict):
 @routes.get("/secrets", Policy(MEMBER))
 @operation("listSecrets", fresh())
 async def listing(request: web.Request) -> Json[SecretList]:
-    """Lists the caller's secrets and the shared ones, without values. An admin sees those of all users."""
+    """Lists the caller's secrets and the shared ones, with their releases and without values. An admin sees those of
+    all users."""
     as_of, caller = await context(request).read_point(request), CALLER.get()
-    found = await context(request).secrets.describe()
-    visible = [secret for secret in found if caller.role is Role.ADMIN or secret["user"] in (None, caller.name)]
-    return answer(request, {"secrets": visible, "as_of": as_of}, as_of=as_of)
+    store = context(request).secrets
+
+    def is_visible(owner: str | None) -> bool:
+        return caller.role is Role.ADMIN or owner in (None, caller.name)
+
+    secrets = [secret for secret in await store.describe() if is_visible(secret["user"])]
+    releases = [release for release in await store.releases.describe() if is_visible(release["user"])]
+    return answer(request, {"secrets": secrets, "releases": releases, "as_of": as_of}, as_of=as_of)
 
 
 @routes.post("/secrets/{name}", Policy(MEMBER))
@@ -96,6 +114,29 @@ async def delete(request: web.Request, body: Nothing) -> Json[DeletedSecret]:
         raise Refused(404, f"there is no secret {name[:80]!r}", field="name")
     await context(request).secrets.delete(owner, name)
     return answer(request, {"deleted": name, "user": owner})
+
+
+@routes.post("/secret-releases", Policy(MEMBER))
+@operation(
+    "releaseSecrets",
+    body=ReleaseChange,
+    example={"pool": "rented"},
+    query=(SHARED, USER),
+    problems=(404, 409),
+    beyond={"(body)": "it has either pool or node", **ONE_OWNER},
+)
+async def release(request: web.Request, body: ReleaseChange) -> Json[SecretRelease]:
+    """Lets the untrusted machines of a pool, or an invited one, run the jobs that need these secrets, or withdraws
+    that. Running attempts keep the values that they have."""
+    owner, store = _owner(request), context(request).secrets
+    if (body.pool is None) == (body.node is None):
+        raise InvalidInput("(body)", "must have either pool or node")
+    recipient = Recipient.of(body.node or "", body.pool)
+    if body.withdraw:
+        await store.releases.withdraw(recipient, path_of(owner, body.name or ""))
+    else:
+        await store.release(owner, body.name, recipient)
+    return answer(request, {"user": owner, "name": body.name, "pool": body.pool, "node": body.node})
 
 
 def _owner(request: web.Request) -> str | None:

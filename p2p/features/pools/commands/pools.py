@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination.wording import count, span
+from p2p.cli.access import secret_releases
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option, with_options
 from p2p.cli.output.shapes import plain
 from p2p.cli.output.terminal import Table
@@ -44,7 +45,7 @@ def add(
 
     Example: p2pctl nodes pools add campus --provider slurm --resources a100.yaml --max 8 --wall-time 4h. The scripts of
     the command provider are stored in the cluster, and run on the leader. The machines are untrusted by default if the
-    cluster confines its members' jobs.
+    cluster confines its members' jobs. On a terminal, the command then asks whether they may have your secrets.
     """
     given = PoolFlags(**options)
     required = {"--provider": provider, "--resources": given.resources, "--max": given.max_nodes}
@@ -54,7 +55,11 @@ def add(
         raise Usage(f"missing {', '.join(missing)}", "see p2pctl nodes pools add --help")
     flags.check_name(name)
     call.client().post("/pools", {"name": name, "provider": provider, **flags.body(call, name, given, is_new=True)})
-    return _once_listed(call, name)
+    result = _once_listed(call, name)
+    listed = result.data["pools"]
+    if any(pool["name"] == name and not pool["trusted"] for pool in listed):
+        return CommandResult(result.data, [*_lines(listed), *secret_releases.offer(call.client(), name)])
+    return result
 
 
 @command(app, "set")

@@ -84,8 +84,7 @@ def open_hosts(
     if not trust.confined_users:
         return {}
     guarded = (node for node in sorted(capacities) if not trust.allows(node, capacities[node].pool))
-    if trust.avoids_open_hosts:
-        guarded = (node for node in guarded if CLOSED_HOST in capacities[node].free.features)
+    guarded = (node for node in guarded if CLOSED_HOST in capacities[node].free.features)
     found = {
         node: ways
         for node in guarded

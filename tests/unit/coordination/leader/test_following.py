@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.jobs.features import CONFINE
+from coordination.jobs.features import CLOSED_HOST, CONFINE
 from coordination.leader.components.following import FINAL, GATHER_MS, Announcement, Poll
 from coordination.leader.files.lost import Absence
 from coordination.queue import commands as c
@@ -53,7 +53,9 @@ async def told(cluster, id, path):
 async def started(cluster, *components, nodes=("a", "b")):
     for name in nodes:
         cluster.add_node(name, gpus=1)
-        cluster.workers[name].total = replace(total := cluster.workers[name].total, features=total.features | {CONFINE})
+        cluster.workers[name].total = replace(
+            total := cluster.workers[name].total, features=total.features | {CONFINE, CLOSED_HOST}
+        )
     ids = await cluster.post(*components) if components else []
     await cluster.run_for(8)
     return ids

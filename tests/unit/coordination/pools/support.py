@@ -11,6 +11,7 @@ from coordination.pools.records import Listed, MachinePool, MachineState, Offere
 from coordination.pools.template import template
 from coordination.pools.troubles import PoolTroubles
 from coordination.scheduling.fit import need_of
+from coordination.scheduling.trust import Trust
 
 LABEL = "0a1b2c3d"
 
@@ -27,7 +28,7 @@ def jobs(count=1, bound_ms=0, **requires):
 
 
 def room(cpus, *, can_confine=True) -> NodeCapacity:
-    return template(pool("own", cpus=cpus, cannot_confine=not can_confine))
+    return template(pool("own", cpus=cpus, cannot_confine=not can_confine), Trust(confines=True))
 
 
 def alerts_now_and_later(leader, list_errors=(), obstacles=(), nodes=()):

@@ -7,9 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.jobs.features import NO_WAY_OUT, TAKES_MEMBERS, TRUSTED
+from coordination.jobs.features import TAKES_MEMBERS, TRUSTED
 from coordination.pools.facts import NodeFacts, UpResult
 from coordination.pools.records import Listed, MachineState
+from coordination.scheduling.secret_releases import Recipient
 from coordination.scheduling.trust import Trust
 from tests.unit.coordination.pools.support import LABEL, Leader, jobs, pool, room
 
@@ -147,7 +148,7 @@ def test_a_node_that_offers_less_than_its_pool_declares_is_a_failure():
 
 
 def test_a_pool_whose_machines_cannot_confine_is_not_rented_again_for_members_unless_that_is_allowed():
-    leader, trust = Leader(pool()), Trust(confined_users=frozenset({"ann"}))
+    leader, trust = Leader(pool()), Trust(confines=True)
     name, members = leader.ready_machine(can_confine=False), [jobs(features=[TAKES_MEMBERS])]
     assert not leader.turn(backlog=members, rooms={name: room(1, can_confine=False)}, trust=trust).request
     assert not leader.turn(6).drain and not leader.facts.pools["a"].failures, "it still serves admins"
@@ -158,8 +159,8 @@ def test_a_pool_whose_machines_cannot_confine_is_not_rented_again_for_members_un
 
 def test_pool_of_open_hosts_is_not_rented_again_for_jobs_that_avoid_them():
     leader = Leader(pool())
-    leader.ready_machine(is_closed=False)
-    assert not leader.turn(backlog=[jobs(features=[NO_WAY_OUT])], rooms={}, trust=Trust(avoids_open_hosts=True)).request
+    leader.ready_machine(can_confine=True, is_closed=False)
+    assert not leader.turn(backlog=[jobs(features=[TAKES_MEMBERS])], rooms={}, trust=Trust(confines=True)).request
     assert leader.facts.pools["a"].is_open
     leader.turn(601)
     assert not leader.turn(rooms={}).request
@@ -169,6 +170,19 @@ def test_pool_of_open_hosts_is_not_rented_again_for_jobs_that_avoid_them():
 def test_only_a_trusted_pool_is_rented_for_a_trusted_only_job():
     leader = Leader(pool("cheap", trusted=False), pool("own", price_per_hour=9))
     assert [machine.pool for machine in leader.turn(backlog=[jobs(features=[TRUSTED])]).machines] == ["own"]
+
+
+def test_only_a_pool_to_which_the_secrets_are_released_is_rented_for_them():
+    leader = Leader(pool("cheap", trusted=False), pool("dear", trusted=False, price_per_hour=9))
+    for released, rented in (({}, []), ({Recipient("pool", "dear"): frozenset({"ann/"})}, ["dear"])):
+        trust = Trust(released=released)
+        needs = sorted(trust.of_job({"user": "ann", "secrets": {"KEY": "KEY"}}))
+        assert [machine.pool for machine in leader.turn(backlog=[jobs(features=needs)], trust=trust).machines] == rented
+
+
+def test_gang_gets_all_its_machines_from_an_untrusted_pool_if_the_free_own_host_is_open():
+    leader, own = Leader(pool(trusted=False)), {"own": room(4, can_confine=False)}
+    assert len(leader.turn(backlog=[jobs(nodes=2)], rooms=own, trust=Trust(confines=True)).request) == 2
 
 
 def test_at_its_budget_a_pool_requests_nothing_and_drains_its_nodes():

@@ -157,13 +157,6 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "members' jobs can read the cluster token",
     ),
-    "untrusted code is not confined": (
-        cluster(confinement=reading._confinement({"enabled": True, "untrusted_code": False, "members": 1})),
-        "confinement",
-        WARNING,
-        None,
-        "starts from files of an untrusted node",
-    ),
     "dead": (
         cluster(member("w4", state="dead", role="worker", last_seen_age=300.0, visit=gone(ContactOutcome.REFUSED))),
         "alive",

@@ -9,18 +9,18 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.jobs.features import CONFINE, CURRENT
+from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT, TAKES_MEMBERS, TAKES_UNTRUSTED_CODE, TRUSTED
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.job_secrets import NoSecrets
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.scheduling.trust import GRANTED
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT, TURNS, Leader
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.virtual_cluster import box
 
+GRANTED = {TAKES_MEMBERS, TAKES_UNTRUSTED_CODE, TRUSTED, "secret:unreleased", "secret:ann/"}
 UNABLE = frozenset({*CURRENT, *GRANTED})  # what only the leader grants must not count
-ABLE = UNABLE | {CONFINE}
+ABLE = UNABLE | {CONFINE, CLOSED_HOST}
 
 
 class AnySecrets(NoSecrets):
@@ -94,7 +94,7 @@ async def test_member_job_waits_for_a_node_that_confines_and_says_so(team):
     await team.join("old", UNABLE)
     id = await team.send("ann")
     assert not await team.settle()
-    remedy = "old cannot, and an admin can let a node or pool run it unconfined with `p2pctl cluster confinement allow"
+    remedy = "an admin can accept the risk with `p2pctl cluster confinement allow old`"
     assert remedy in team.why(id) and remedy in team.response["warnings"][0]
     assert team.reader.job(id)["history"][-1]["attempt"] == 0
     await team.send("ada")
@@ -148,7 +148,6 @@ async def test_job_is_held_back_if_its_owner_becomes_a_member_while_the_claim_is
 
 @pytest.mark.parametrize("spec", [{"user": "ann"}, {"user": "ada", "secrets": {"KEY": "KEY"}}])
 async def test_job_whose_lane_was_stored_without_its_user_is_kept_off_too(team, spec):
-    await team.put("secret", "/KEY", trusted_only=True)
     team.submit("job", spec=json.dumps({"command": ["true"], **spec}).encode())
     for _ in range(2):
         await team.join("rented", UNABLE)
@@ -171,6 +170,7 @@ async def test_trusted_only_job_or_secret_stays_off_untrusted_nodes(team, user, 
     id = await team.send(user, **job)
     await team.put("secret", "/KEY", trusted_only=True)  # after the submission
     await team.put("secret", "ann/KEY", at=1)
+    await team.put("untrusted_node", "rented", released_secrets=["/", "ada/", "ann/"])
     await team.join("rented", ABLE)
     assert await team.settle() == (set() if is_kept_off else {"rented"})
     if is_kept_off:

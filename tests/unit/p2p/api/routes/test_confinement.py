@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs.features import CONFINE, CURRENT
+from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
@@ -17,7 +17,7 @@ from tests.unit.p2p.api.team import team  # noqa: F401
 
 async def start(team, who, worker="w", **job):
     id, dispatcher = await team.submit(who, **job), team.nodes.a.dispatcher
-    offer = Offer(node=worker, cpus=8, features=frozenset({*CURRENT, CONFINE}))
+    offer = Offer(node=worker, cpus=8, features=frozenset({*CURRENT, CONFINE, CLOSED_HOST}))
     dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     assert len((await dispatcher.placement.claim(worker, wait_seconds=0))[0]) == 1
     await dispatcher.propose(c.Begin(dispatcher.now_ms(), worker, (c.Began(id, 1, dispatcher.now_ms()),)))
@@ -27,8 +27,10 @@ async def start(team, who, worker="w", **job):
 async def test_switch_needs_an_admin_and_is_audited(team):
     leader, on = team.nodes.a, {"enabled": True}
     assert (await team.ask("ann", "POST", "/confinement", on)).status == 403
-    assert not confinement.is_on(leader.context.access)
+    await team.do("ada", "POST", "/confinement", {"enabled": False})
     await team.do("ada", "POST", "/confinement", {"allow": "mac"})
+    await confinement.turn_on_if_unset(leader.context.access, leader.dispatcher)
+    assert not confinement.is_on(leader.context.access)
     state = await team.do("ada", "POST", "/confinement", on)
     assert (state["enabled"], state["allowed"], state["members"]) == (True, ["mac"], 3)
     assert confinement.is_on(leader.context.access)
@@ -70,6 +72,7 @@ async def test_trusted_only_secret_is_not_given_to_an_untrusted_node_that_has_th
     leader = team.nodes.a
     await leader.context.access.change(RecordChange(untrusted.KIND, "rented", {"digest": "0"}))
     await team.do("ann", "POST", "/secrets/KEY", {"value": "first value"})
+    await team.do("ann", "POST", "/secret-releases", {"node": "rented"})
     jobs = {worker: await start(team, "ann", worker, secrets=["KEY"]) for worker in ("rented", "own")}
     await leader.dispatcher.attempts.secrets_of(jobs["rented"], 1, "rented")
     await team.do("ann", "POST", "/secrets/KEY", {"value": "second value", "trusted_only": True})
@@ -77,15 +80,25 @@ async def test_trusted_only_secret_is_not_given_to_an_untrusted_node_that_has_th
     with pytest.raises(Refused, match="KEY is trusted-only"):
         await leader.dispatcher.attempts.secrets_of(jobs["rented"], 1, "rented")
     assert (await leader.dispatcher.attempts.secrets_of(jobs["own"], 1, "own")).values == {"KEY": "third value"}
-    assert leader.dispatcher.rounds.trust.secrets == {("ann", "KEY"): True}
+    assert leader.dispatcher.rounds.trust.secrets == {"ann/KEY": True}
     assert not (await team.do("ann", "POST", "/secrets/KEY", {"value": "v", "trusted_only": False}))["trusted_only"]
 
 
-async def test_untrusted_code_has_its_own_switch(team):
-    dispatcher = team.nodes.a.dispatcher
-    assert not (await team.do("ada", "POST", "/confinement", {"enabled": True}))["untrusted_code"]
-    await team.do("ada", "POST", "/confinement", {"untrusted_code": True})
-    state = await team.do("ada", "POST", "/confinement", {"enabled": True})
-    assert state["untrusted_code"] and state["older_voters"] == [] and dispatcher.rounds.trust.confines_code
-    state = await team.do("ada", "POST", "/confinement", {"untrusted_code": False})
-    assert state["enabled"] and not dispatcher.rounds.trust.confines_code
+@pytest.mark.parametrize(
+    ("stored", "is_on"),
+    [
+        (None, True),
+        ({"enabled": True}, True),
+        ({"enabled": False, "allowed": ["mac"]}, True),
+        ({"enabled": False, "allowed": []}, False),
+        ({"enabled": False, "allowed": ["mac"], "untrusted_code": True}, False),
+    ],
+    ids=["no record", "without untrusted code", "only allowed", "turned off", "turned off and allowed"],
+)
+async def test_new_leader_turns_confinement_on_unless_an_admin_has_turned_it_off(team, stored, is_on):
+    leader = team.nodes.a
+    await leader.context.access.change(RecordChange(confinement.KIND, confinement.NAME, stored))
+    await confinement.turn_on_if_unset(leader.context.access, leader.dispatcher)
+    record = leader.context.access.get(confinement.KIND, confinement.NAME)
+    assert record == {**(stored or {}), "enabled": is_on, "untrusted_code": True, "avoid_open_hosts": True}
+    assert leader.dispatcher.rounds.trust.confines == is_on
