@@ -49,7 +49,9 @@ def _lab_and_hidden_host(request: pytest.FixtureRequest) -> Iterator[tuple[Lab, 
                 background.submit(download)  # after a failure, the fixture repeats it and reports the error
         with Lab(preinstalled=True) as lab:
             lab.install()
-            yield lab, OutboundOnlyHost.start_with(lab)
+            hidden = OutboundOnlyHost.start_with(lab)
+            lab.laptop.run("p2pctl cluster confinement allow box-2")  # it is open, and members' jobs must try it too
+            yield lab, hidden
 
 
 @pytest.fixture(scope="session")

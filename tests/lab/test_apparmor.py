@@ -84,6 +84,7 @@ def installed():
         output = lab.up()
         added = lab.laptop.attempt("p2pctl cluster users add bob")
         assert "warning: box-1 is open" in output and "warning: box-1 is open" in added.stderr
+        lab.laptop.run("p2pctl cluster confinement allow box-1")  # bob's jobs show whether it is open
         (command,) = [line for line in output.splitlines() if line.strip().startswith("sudo ")]
         shutil.copytree(parser, host.path("/opt/apparmor"), symlinks=True)
         shutil.copytree(parser / "etc/apparmor.d/abi", host.path("/etc/apparmor.d/abi"))

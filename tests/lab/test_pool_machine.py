@@ -72,7 +72,12 @@ def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, pr
 
     p2pctl("jobs secrets set KEY", "twelve-chars")
     submit = "submit --working-dir . --label site=far --secret KEY --output result -- sh train.sh"
-    rented = rent(lab, project, lambda: p2pctl(submit))
+
+    def release_and_submit() -> str:
+        p2pctl("jobs secrets release --pool rented")
+        return p2pctl(submit)
+
+    rented = rent(lab, project, release_and_submit)
     started = lab.wait_for(rented.job, "running", "failed")
     assert started["state"] == "running", started["error"]
     credential, certificate = rented.credentials()

@@ -114,6 +114,7 @@ def installed():
             name: lab.laptop.run(f"p2pctl cluster users add {name} --role member").strip() for name in ("bob", "mia")
         }
         lab.laptop.run("echo made-up | p2pctl jobs secrets set HF_TOKEN --shared")
+        lab.laptop.run(f"p2pctl cluster confinement allow {HOST.name}")  # it is open without user namespaces
         tokens["admin"], host = lab.token, lab[HOST.name]
         host.destroy()
         eventually(lambda: not disk.is_mounted(host._image))

@@ -3,6 +3,7 @@ admin learns where it is not complete."""
 
 from __future__ import annotations
 
+import os
 import secrets
 import socket
 from contextlib import closing
@@ -81,7 +82,8 @@ def test_upgrade_turns_it_on_and_a_restore_keeps_the_admins_choice(cluster, rele
 
 def test_members_job_waits_on_stock_ubuntu_until_an_admin_accepts_the_risk(cluster, tmp_path):
     needs("gcc")
-    node = cluster.make("n1")
+    as_user = [] if os.geteuid() else [needs("setpriv"), "--bounding-set=-sys_admin"]  # AppArmor exempts root
+    node = cluster.make("n1", prefix=as_user)
     node.environment = {"LD_PRELOAD": str(kernels.UBUNTU_24_04.library(tmp_path)), "P2P_CONTAINER_ENGINE": "none"}
     node.start()
     member = done(node, "--json", "cluster", "users", "add", "ann").json["token"]

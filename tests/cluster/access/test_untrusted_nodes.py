@@ -109,7 +109,7 @@ def test_job_with_a_secret_waits_until_the_printed_command_releases_it(own, gues
         return inside.p2pctl(*words, stdin=stdin, cwd=tmp_path, **client_of(own))
 
     said("jobs", "secrets", "set", "HF_TOKEN", stdin="made-up-secret")
-    submitted = said("submit", "--no-folder", "--secret", "HF_TOKEN", "--", "sh", "-c", "echo ${#HF_TOKEN}")
+    submitted = said("submit", "--no-cwd", "--secret", "HF_TOKEN", "--", "sh", "-c", "echo ${#HF_TOKEN}")
     assert own.job(submitted.id)["attempt"] == 0
     (command,) = re.findall("`p2pctl (jobs secrets release --node guest)`", submitted.err)
     assert "released to the node guest: all present and future secrets of" in said(*command.split()).out

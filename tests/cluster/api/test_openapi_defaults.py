@@ -29,6 +29,7 @@ BODIES: dict[str, list[dict[str, Any]]] = {
     "/alerts": [{"name": "backup"}],
     "/alerts/clear": [{"name": "backup"}],
     "/schedules": [{"name": "yearly", "cron": "@yearly", "job": JOB}],
+    "/secret-releases": [{"pool": "none"}],
     "/secrets/{name}": [{"value": "a value"}],
     "/admin/token/activate": [{"token": "ab" * 32}],
     "/admin/voters/add": [{"node": "n9"}],

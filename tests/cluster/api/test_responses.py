@@ -86,6 +86,7 @@ def test_services(api: Described) -> None:
 def test_secrets(api: Described) -> None:
     assert api.ask("POST", "/secrets/KEY?user=ann", {"value": "a value"})["user"] == "ann"
     assert [secret["name"] for secret in api.ask("GET", "/secrets")["secrets"]] == ["KEY"]
+    api.ask("POST", "/secret-releases", {"pool": "none"}, status=404)
     api.ask("DELETE", "/secrets/KEY?shared=1", status=404)
     api.ask("DELETE", "/secrets/KEY?user=ann")
 

@@ -73,7 +73,9 @@ async def rented(tmp_path: Path) -> AsyncIterator[Rented]:
         for box in (nodes.a, nodes.b):
             box.files.leader = DispatcherClient(box.name, box.dispatcher, box.leadership, box.peers)
         record = {"digest": cluster_token.digest(CREDENTIAL), "pool": "far", "labels": {"site": "far"}}
-        await nodes.a.context.access.change(RecordChange(untrusted.KIND, "rented", record))
+        await nodes.a.context.access.change(
+            RecordChange(untrusted.KIND, "rented", record), RecordChange("pool", "far", {"released_secrets": ["/KEY"]})
+        )
         made = Rented(nodes, tmp_path)
         await made.admin("POST", "/secrets/KEY?shared=1", {"value": SECRET})
         job = {"env": {"A": ENV}, "secrets": ["KEY"], "image": "train:1", "array": "1", "stop_early": "loss"}
