@@ -72,6 +72,7 @@ def team():
         lab.inventory["defaults"] = {"settings": {"cluster": {"snapshot_entries": 10}}}
         lab.install()
         lab.up()
+        lab.laptop.run("p2pctl cluster confinement allow box-2")  # it is open
         yield Team(lab, capture)
 
 

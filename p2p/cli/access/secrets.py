@@ -128,7 +128,7 @@ def withdraw(
 ) -> CommandResult:
     """Undo `release`. Running attempts keep the values that they have."""
     response = _change_release(call, name, pool, node, _owner_query(shared=shared, user=user), withdraw=True)
-    said = f"not released to {secret_releases.recipient(response)}: {secret_releases.subject(response)}"
+    said = f"withdrawn from {secret_releases.recipient(response)}: {secret_releases.subject(response)}"
     return CommandResult(response, [terminal.plain(said), "replace the values that its machines must no longer use"])
 
 

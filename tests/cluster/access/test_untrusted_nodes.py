@@ -114,7 +114,7 @@ def test_job_with_a_secret_waits_until_the_printed_command_releases_it(own, gues
     (command,) = re.findall("`p2pctl (jobs secrets release --node guest)`", submitted.err)
     assert "released to the node guest: all present and future secrets of" in said(*command.split()).out
     assert own.wait_for(submitted.id, "completed", "failed")["worker"] == "guest"
-    assert wait_until(lambda: log_of(own, submitted.id)) == "14\n"
+    assert wait_until(lambda: log_of(own, submitted.id)) == "14"
     assert said("jobs", "secrets", "withdraw", "--node", "guest").code == cli.DONE
     assert "released" not in said("jobs", "secrets").out
 

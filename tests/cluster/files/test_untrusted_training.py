@@ -48,6 +48,7 @@ class Site:
             self.rented[name] = self._running.enter_context(
                 untrusted_node(self.own, self.folder / name, name, **SETTINGS)
             )
+            self.p2pctl("jobs", "secrets", "release", "--shared", "--node", name)
         return alive
 
     def p2pctl(self, *words: str | Path) -> str:
@@ -76,8 +77,6 @@ def test_training_survives_a_power_cut_and_resumes_on_another_untrusted_node(sit
     site.p2pctl("files", "put", tmp_path / "data", "data")
     site.p2pctl("files", "put", tmp_path / "private", "private", "--copies=-1")
     assert own.request("POST", "/secrets/KEY?shared=1", {"value": "0123456789"})[0] == 200
-    for name in site.rented:
-        assert own.request("POST", "/secret-releases?shared=1", {"node": name})[0] == 200
     options = ("--working-dir", code, "--input", "data:data", "--output", "out", "--secret", "KEY")
     job = site.p2pctl("submit", *options, "--", sys.executable, "train.py")
 

@@ -1,4 +1,4 @@
-"""A pool that is switched to untrusted machines."""
+"""A pool of untrusted machines, and one that is switched to them."""
 
 import shlex
 
@@ -8,8 +8,6 @@ from tests.support.nodes import NodeProcess, wait_until
 from tests.support.pools.pool_machines import ManualPool
 from tests.support.secured import TOKEN, log_of
 from tests.support.untrusted_nodes import node_with
-
-pytestmark = pytest.mark.campaign("pools")
 
 
 def with_token(folder, name, *flags):
@@ -22,6 +20,20 @@ def with_token(folder, name, *flags):
     return node
 
 
+def test_pool_is_rented_for_a_job_with_a_secret_after_the_printed_command(tmp_path):
+    own, command = with_token(tmp_path, "n1"), "p2pctl jobs secrets release --pool rented"
+    with own, ManualPool(tmp_path / "pool", own, tmp_path / "cache", P2P_TOKEN=TOKEN, P2P_USER="ann") as pool:
+        assert command in pool.add().out
+        assert own.request("POST", "/secrets/KEY?user=ann", {"value": "a value"})[0] == 200
+        submitted = pool.p2pctl("submit", "--no-cwd", "--secret", "KEY", "true")
+        assert command in submitted.err and command in pool.p2pctl("why", submitted.id).out
+        assert pool.p2pctl(*command.split()[1:]).code == 0
+        assert pool.next_request()
+        assert pool.p2pctl("nodes", "pools", "remove", "rented", "--force").code == 0
+        assert pool.add().code == 0 and own.request("GET", "/secrets")[1]["releases"] == []
+
+
+@pytest.mark.campaign("pools")
 def test_trusted_pool_keeps_its_machine_and_is_switched_for_new_ones(tmp_path, cache):
     own = with_token(tmp_path, "n1")
     with own, ManualPool(tmp_path / "pool", own, cache, P2P_TOKEN=TOKEN) as pool:
