@@ -91,6 +91,11 @@ class Trust:
             return _features(advertised, self._of_trusted, holds)
         return _features(advertised, self._of_recipients.get(Recipient.of(node, pool), _OF_UNTRUSTED), holds)
 
+    def unreleased(self, job: Mapping[str, Any], recipient: Recipient) -> list[str]:
+        """The names of a job's secrets that an untrusted machine may not have."""
+        granted = self._of_recipients.get(recipient, _OF_UNTRUSTED)
+        return [name for name in job["secrets"].values() if self._of_secret(job["user"] or "", name) not in granted]
+
     def allows(self, node: str, pool: str) -> bool:
         return node in self.allowed or pool in self.allowed
 

@@ -69,12 +69,6 @@ class SecretReleases:
             for owner, name in map(owner_and_name, record[FIELD])
         ]
 
-    async def paths_for(self, record: Record) -> list[str]:
-        """What is released to the untrusted node with this record."""
-        if pool := record.get("pool"):
-            record = (await self._access.stored(POOL, pool)).get(pool, {})
-        return list(record.get(FIELD, ()))
-
     async def _recipients(self) -> dict[Recipient, Record]:
         return {
             Recipient(kind, name): record

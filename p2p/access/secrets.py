@@ -21,7 +21,7 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.leader.job_secrets import SecretValues, Wanted
 from coordination.responses import At, says
-from coordination.scheduling.secret_releases import Recipient, covers, owner_and_name, path_of
+from coordination.scheduling.secret_releases import Recipient, owner_and_name, path_of
 from p2p.access import secret_keys, untrusted
 from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.access.secret_keys import DataKeys, decrypt, encrypt
@@ -143,35 +143,24 @@ class Secrets:
 
     async def for_attempt(self, user: str | None, names: Mapping[str, str], node: str | None = None) -> SecretValues:
         """The values of a job's `secrets`, for `node` or else for the leader's own use. Raises Refused: 404 if one is
-        missing or unreadable, and 409 if the node is untrusted and may not have one."""
+        missing or unreadable, and 409 if one is trusted-only and the node is untrusted."""
         found = {variable: await self._read(user, name) for variable, name in names.items()}
-        if node:
-            await self._check_recipient(node, {path: record for _, record, path in found.values()})
-        stored = [(variable, record["value"]) for variable, (_, record, _) in sorted(found.items())]
+        marked = [names[variable] for variable, (_, record) in found.items() if record.get("trusted_only")]
+        if marked and node and (CALLER.get().via == "worker" or await self._access.stored(untrusted.KIND, node)):
+            raise Refused(409, f"the secret {marked[0]} is trusted-only, and {node} is an untrusted node")
+        stored = [(variable, record["value"]) for variable, (_, record) in sorted(found.items())]
         version = hashlib.sha256(repr(stored).encode())
         return SecretValues({variable: secret[0] for variable, secret in found.items()}, version.hexdigest())
 
-    async def _check_recipient(self, node: str, secrets: Mapping[str, Record]) -> None:
-        """Placement has checked the same, but the owner may have changed a secret or a release since."""
-        record = (await self._access.stored(untrusted.KIND, node)).get(node)
-        if record is None and CALLER.get().via != "worker":
-            return
-        released = await self.releases.paths_for(record or {})
-        for path, secret in secrets.items():
-            if secret.get("trusted_only") or not covers(released, path):
-                problem = "trusted-only" if secret.get("trusted_only") else "not released"
-                raise Refused(409, f"the secret {_split(path)[1]} is {problem}, and {node} is an untrusted node")
-
-    async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, Record, str]:
-        """A value in clear, its record and its path. `variable` is given at submission, when `name` may be a mistyped
-        value."""
+    async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, Record]:
+        """A value in clear and its record. `variable` is given at submission, when `name` may be a mistyped value."""
         for owner in dict.fromkeys((user, None)):
             for path, record in (await self._access.stored(KIND, path_of(owner, name))).items():
                 value = await self._decrypt(path, record, await self._access.stored(secret_keys.KIND, record["key"]))
                 if value is None:
                     command = f"p2pctl jobs secrets set {'' if owner else '--shared '}{name}"
                     raise Refused(404, f"the secret {name} {UNREADABLE}; set it again with `{command}`")
-                return value, record, path
+                return value, record
         raise Refused(404, _missing(user, name, variable or name))
 
     async def _decrypt(self, path: str, record: Record, keys: Mapping[str, Record]) -> str | None:

@@ -113,7 +113,7 @@ class TagChecks:
             return TagStatus(problem="the checks of other images took too long")
         names = {name: secret for name, secret in spec.get("secrets", {}).items() if name in images.LOGIN}
         try:
-            secrets = (await leader.secrets().for_attempt(spec.get("user"), names, pin.node)).values if names else {}
+            secrets = (await leader.secrets().for_attempt(spec.get("user"), names)).values if names else {}
         except Refused as error:
             return TagStatus(problem=error.detail)
         query = TagQuery(spec["image"], pin, images.login_of({**spec.get("env", {}), **secrets}), seconds)

@@ -37,6 +37,7 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.url_pins import UrlPin
 from coordination.reads.granted import RankInAttempt
+from coordination.scheduling.secret_releases import Recipient
 
 OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
@@ -135,7 +136,16 @@ class UntrustedCalls(FileCalls):
         self.check_own(worker)
         if not await self._given([(job, attempt)]):
             raise Refused(409, "the attempt is over")
-        return await self.leader.attempts.secrets_of(job, attempt, worker)
+        values = await self.leader.attempts.secrets_of(job, attempt, worker)
+        record = await self.leader.ask(lambda reader: reader.job(job, history=False))
+        if record is None:
+            raise Refused(409, "the attempt is over")
+        recipient = Recipient.of(worker, self.leader.untrusted_nodes().get(worker, {}).get("pool"))
+        if names := self.leader.rounds.trust.unreleased(
+            record, recipient
+        ):  # it may have been withdrawn since the claim
+            raise Refused(409, f"the secret {names[0]} is not released to the untrusted node {worker}")
+        return values
 
     async def edition(self, worker: str, announcement: Announcement) -> Receipt:
         self.check_own(worker)

@@ -108,7 +108,7 @@ def release(
     shared: AllShared = False,
     user: User = None,
 ) -> CommandResult:
-    """Let untrusted machines run the jobs that need your secrets. Whoever controls such a machine can read them.
+    """Let untrusted machines run the jobs that need your secrets. The owner of such a machine can read them.
 
     Without NAME, this covers all your present and future secrets that are not trusted-only, including the credentials
     that are found in a job. A release ends when its pool or node is removed.

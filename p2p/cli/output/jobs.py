@@ -132,6 +132,8 @@ def next_step(record: AnyRecord) -> str:
     """What the user can do about a job that does not proceed, or to learn more. May be empty."""
     id = shown_id(record)
     if fits_nowhere(record):
+        if received.why_pending(record).lacks & pending.HAVE_REMEDY:
+            return ""  # its reason names the command
         return f"add a node that fits, or request less: p2pctl cancel {id}, then p2pctl rerun {id} with other options"
     if record["state"] == "cancelled" and (source := broken_dependency_in(record.get("reason") or "")):
         return f"look at that step with p2pctl why {source}; a retry of the failed step requeues this one too"

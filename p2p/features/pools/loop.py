@@ -73,7 +73,7 @@ class PoolsLoop(Loop):
         return [outlook.template.node for outlook in self._current_outlooks() if not outlook.pool.removing]
 
     def _current_outlooks(self) -> list[Outlook]:
-        """A job that is submitted right after a release of secrets must not be told that it lacks one."""
+        """Their templates follow a release of secrets immediately, so that the next submission gets no warning."""
         if (trust := self._dispatcher.rounds.trust) is not self._outlooks_trust:
             self._outlooks = [outlook._replace(template=template(outlook.pool, trust)) for outlook in self._outlooks]
             self._outlooks_trust = trust

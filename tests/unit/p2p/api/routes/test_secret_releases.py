@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from coordination.errors import Refused
+from coordination.scheduling.secret_releases import Recipient
 from p2p.access import untrusted
 from p2p.access.records import RecordChange
 from tests.unit.p2p.api.team import team  # noqa: F401
@@ -25,29 +25,25 @@ async def rented(team):
     return team
 
 
-async def gets(team, node, user="ann"):
-    """The secrets that the leader delivers to a node."""
-    found = set()
-    for name in ("KEY", "OTHER", "ALL"):
-        try:
-            found |= (await team.nodes.a.context.secrets.for_attempt(user, {name: name}, node)).values.keys()
-        except Refused as error:
-            assert error.status == 404 or f"is not released, and {node} is an untrusted node" in error.detail
-    return found
+def gets(team, node, user="ann"):
+    """The secrets that an untrusted node may have."""
+    job = {"user": user, "secrets": {name: name for name in ("KEY", "OTHER", "ALL")}}
+    recipient = Recipient.of(node, "spot" if node == "spot-1" else None)
+    return job["secrets"].keys() - team.nodes.a.dispatcher.rounds.trust.unreleased(job, recipient)
 
 
 async def test_node_gets_only_what_each_owner_has_released_to_it(rented):
-    assert not await gets(rented, "spot-1") and len(await gets(rented, "own")) == 3
+    assert not gets(rented, "spot-1")
     await rented.do("ann", "POST", PATH, SPOT | {"name": "KEY"})
     await rented.do("ann", "POST", "/secrets/KEY", {"value": "a new value"})
-    assert await gets(rented, "spot-1") == {"KEY"}
+    assert gets(rented, "spot-1") == {"KEY"}
     await rented.do("ann", "POST", PATH, SPOT)
-    assert await gets(rented, "spot-1") == {"KEY", "OTHER"}
-    assert not await gets(rented, "guest") and not await gets(rented, "spot-1", "bob")
+    assert gets(rented, "spot-1") == {"KEY", "OTHER"}
+    assert not gets(rented, "guest") and not gets(rented, "spot-1", "bob")
     await rented.do("ada", "POST", f"{PATH}?shared=1", SPOT)
     assert (await rented.ask("ann", "POST", PATH, SPOT | {"name": "KEY", "withdraw": True})).status == 409
     await rented.do("ann", "POST", PATH, SPOT | {"withdraw": True})
-    assert await gets(rented, "spot-1") == {"ALL"}
+    assert gets(rented, "spot-1") == {"ALL"}
     assert (await rented.do("ada", "GET", "/audit"))["records"][0]["target"] == "pool=spot withdraw=True"
 
 

@@ -79,6 +79,12 @@ async def test_files_and_secrets_end_with_the_attempt_but_its_late_logs_are_kept
     assert effects == {"secrets": False, "needed_files": False, "logs": True}
 
 
+async def test_secret_that_is_withdrawn_after_the_claim_is_not_delivered(rented: Rented) -> None:
+    await rented.admin("POST", "/secret-releases?shared=1", {"pool": "far", "withdraw": True})
+    refused = await rented.call("secrets", CALLS["secrets"].body(rented.own))
+    assert refused.status == 409 and "KEY is not released" in str(refused.body)
+
+
 async def test_root_that_was_not_deposited_is_not_recorded(rented: Rented) -> None:
     own, theirs = rented.own, rented.other.root
     entries, wanted = len(rented.nodes.queue.commands), {"not_deposited": {theirs: [own.job, 1]}}
