@@ -617,9 +617,8 @@ class PlacementRounds:
         for worker, its in jobs.items():
             if not self.trust.restricts and worker in self.capacities:
                 continue
-            features = self.features_of(worker)
             for job in its:
-                if missing := self.trust.of_job(job) - features:
+                if missing := self.trust.of_job(job) - self.features_of(worker):
                     lane = next(claim.requires for claim in claimed if claim.id == job["id"])
                     if unlisted := missing - self.trust.of_lane(lane) - need_of(lane).features:
                         self.late_features.add(job, unlisted)
