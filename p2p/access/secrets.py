@@ -21,9 +21,11 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.leader.job_secrets import SecretValues, Wanted
 from coordination.responses import At, says
+from coordination.scheduling.secret_releases import Recipient, owner_and_name, path_of
 from p2p.access import secret_keys, untrusted
 from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.access.secret_keys import DataKeys, decrypt, encrypt
+from p2p.access.secret_releases import SecretReleases
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +43,7 @@ class SecretRecord(TypedDict):
     name: str
     user: SecretOwner
     shared: Annotated[bool, says("whether every member's jobs may use it")]
-    trusted_only: Annotated[bool, says("whether the jobs that use it are kept off untrusted nodes")]
+    trusted_only: Annotated[bool, says("whether it stays on trusted nodes, whatever its owner has released")]
     updated_at: At
     readable: Annotated[bool, says("false if it was stored under another cluster token, and must be set again")]
 
@@ -52,12 +54,13 @@ class Secrets:
 
     def __init__(self, access: AccessRecords, keys: DataKeys) -> None:
         self._access, self._keys = access, keys
+        self.releases = SecretReleases(access)
         self._writing = asyncio.Lock()
         self._checked = False  # whether `maintain` has looked for unreadable secrets
 
     async def put(self, owner: str | None, name: str, value: str, trusted_only: bool | None = None) -> SecretRecord:
         """Creates or replaces a secret, and returns its description. `trusted_only` stays as it is by default."""
-        path = _path(owner, name)
+        path = path_of(owner, name)
         async with self._writing:
             stored = await self._access.stored(KIND)
             if path not in stored and sum(_split(other)[0] == owner for other in stored) >= MAX_PER_OWNER:
@@ -70,16 +73,28 @@ class Secrets:
         return _described(path, record, readable=True)
 
     async def delete(self, owner: str | None, name: str) -> None:
-        """Raises Refused (404) if there is no such secret."""
-        path = _path(owner, name)
-        if not await self._access.stored(KIND, path):
-            whose = f"{owner} has no" if owner else "there is no shared"
-            raise Refused(404, f"{whose} secret {name[:80]!r}", field="name")
-        await self._access.change(RecordChange(KIND, path, None))
+        """Also ends the releases that name the secret. Raises Refused (404) if there is no such secret."""
+        path = path_of(owner, name)
+        await self._record(owner, name)
+        await self._access.change(RecordChange(KIND, path, None), *await self.releases.endings(path.__eq__))
 
     async def deletions_for(self, owner: str) -> list[RecordChange]:
-        """The changes that delete all secrets of a user."""
-        return [RecordChange(KIND, path, None) for path in await self._access.stored(KIND) if _split(path)[0] == owner]
+        """The changes that delete all secrets of a user, and their releases."""
+        own = [path for path in await self._access.stored(KIND) if _split(path)[0] == owner]
+        endings = await self.releases.endings(lambda path: _split(path)[0] == owner)
+        return [*(RecordChange(KIND, path, None) for path in own), *endings]
+
+    async def release(self, owner: str | None, name: str | None, recipient: Recipient) -> None:
+        """Releases one secret, or all present and future ones. Raises Refused (404 and 409)."""
+        if name is not None and (await self._record(owner, name)).get("trusted_only"):
+            raise Refused(409, f"{name} is trusted-only; first set it again with --not-trusted-only", field="name")
+        await self.releases.add(recipient, path_of(owner, name or ""))
+
+    async def _record(self, owner: str | None, name: str) -> Record:
+        for record in (await self._access.stored(KIND, path_of(owner, name))).values():
+            return record
+        whose = f"{owner} has no" if owner else "there is no shared"
+        raise Refused(404, f"{whose} secret {name[:80]!r}", field="name")
 
     async def describe(self) -> list[SecretRecord]:
         """All secrets, without their values."""
@@ -140,7 +155,7 @@ class Secrets:
     async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, Record]:
         """A value in clear and its record. `variable` is given at submission, when `name` may be a mistyped value."""
         for owner in dict.fromkeys((user, None)):
-            for path, record in (await self._access.stored(KIND, _path(owner, name))).items():
+            for path, record in (await self._access.stored(KIND, path_of(owner, name))).items():
                 value = await self._decrypt(path, record, await self._access.stored(secret_keys.KIND, record["key"]))
                 if value is None:
                     command = f"p2pctl jobs secrets set {'' if owner else '--shared '}{name}"
@@ -171,12 +186,8 @@ def _missing(user: str | None, name: str, variable: str) -> str:
     )
 
 
-def _path(owner: str | None, name: str) -> str:
-    return f"{owner or ''}/{name}"
-
-
 def _split(path: str) -> tuple[str | None, str]:
-    owner, _, name = path.rpartition("/")
+    owner, name = owner_and_name(path)
     return owner or None, name
 
 

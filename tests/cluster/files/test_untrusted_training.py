@@ -48,6 +48,7 @@ class Site:
             self.rented[name] = self._running.enter_context(
                 untrusted_node(self.own, self.folder / name, name, **SETTINGS)
             )
+            self.p2pctl("jobs", "secrets", "release", "--shared", "--node", name)
         return alive
 
     def p2pctl(self, *words: str | Path) -> str:
