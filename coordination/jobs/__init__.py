@@ -9,6 +9,7 @@ nodes support it. `fields` derives the lists that the rest of the code needs fro
 - `kinds` reads ``config/jobs.yaml``, which has command templates and defaults, `schedules` and `training_loops`.
 - `stored` and `records` have the types of the stored fields and of records, and `received` gives them to clients.
 - `values`, `ids` and `names` hold the syntax and rules of single values.
+- `shell` keeps the value of a param from becoming shell code.
 - `features` says what a job needs of a worker besides its resources.
 - `lane` encodes what placement needs to know about a job. Pending jobs with the same encoding form a *lane*.
   `lane_caches` holds what is derived from it.

@@ -22,7 +22,7 @@ from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
 KEYS = ("grid", "samples", "seed")  # in the spec of an array, but not in those of its members
 MAX_NAME_CHARS = 200
 DIGITS = 4  # significant digits of a drawn number; a narrow range gets more
-_FIELD = re.compile(r"\{([A-Za-z_][A-Za-z0-9_.-]*)\}")
+FIELD = re.compile(r"\{([A-Za-z_][A-Za-z0-9_.-]*)\}")
 _EXACT = Context(prec=28, rounding=ROUND_HALF_EVEN)
 
 
@@ -138,7 +138,7 @@ def name_to_come(array: Mapping[str, Any], index: int) -> str | None:
 
 def fill(text: str, values: Mapping[str, str]) -> str:
     """Replaces ``{name}`` for these names. Other braces stay as they are."""
-    return _FIELD.sub(lambda match: values.get(match[1], match[0]), text) if "{" in text else text
+    return FIELD.sub(lambda match: values.get(match[1], match[0]), text) if "{" in text else text
 
 
 def names_in(text: str) -> set[str]:
@@ -147,7 +147,7 @@ def names_in(text: str) -> set[str]:
 
 def placeholders_in(text: str) -> list[str]:
     """The name in each placeholder, in order."""
-    return _FIELD.findall(text)
+    return FIELD.findall(text)
 
 
 def param_text(value: str | bool | int | float) -> str:

@@ -28,6 +28,7 @@ from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.series import JobSeries
+from coordination.jobs.shell.params import Values, kept_as_text
 from coordination.jobs.training_loops import LoopName, TrainingLoop
 from coordination.jobs.values import name_params
 from coordination.jobs.values.image_paths import follows_docker
@@ -341,17 +342,17 @@ class Kinds:
             raise InvalidInput(variable, f"must be a positive number of seconds, {most}, or a time as 2h, not {text!r}")
         return seconds
 
-    def command(self, spec: JobSpec, name: str) -> list[str]:
+    def command(self, spec: JobSpec, name: str, later: Values | None = None) -> list[str]:
         """The argument list of a job: its own or its kind's template, with ``{param}`` filled in.
 
         In a kind's template every placeholder must be filled and every param must be used or have a default; in a
         job's own command only the params it gives are replaced, so that braces in JSON arguments stay as they are.
         ``{array_index}`` of an array is filled when its members are made. ``${name}`` is left to the shell, unless
-        the job has a param of that name.
+        the job has a param of that name. `later` has the values of the placeholders that a grid will fill.
         """
         kind = self.by_name[name]
         if spec.command is not None:
-            return self.filled(spec.command, spec, name) if spec.params else spec.command
+            return _filled_command(spec.command, spec.params, later, spec) if spec.params else spec.command
         if (kind.command is None or kind.runs_example) and follows_docker(spec.image_mode):
             return []  # the image's CMD
         if kind.command is None:
@@ -369,8 +370,7 @@ class Kinds:
         for key in sorted(placeholders):
             if key not in values:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} needs it")
-        texts = {key: param_text(value) for key, value in values.items()}
-        return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), part) for part in kind.command]
+        return _filled_command(kind.command, values, later, spec)
 
     def command_warnings(self, spec: JobSpec, name: str, of_grid: Collection[str] = ()) -> list[str]:
         """About each ``${name}`` in the job's command that a param replaces, although it looks like a variable."""
@@ -392,9 +392,19 @@ class Kinds:
         it has inherited always get the kind's defaults too."""
         kind, program = self.by_name[name], self.programs.get(name, {})
         are_of_kind = spec.command is None or words in (program.get("outputs"), program.get("resume_with"))
-        values = {**kind.params, **spec.params} if are_of_kind else spec.params
-        texts = {key: param_text(value) for key, value in values.items()}
-        return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
+        return _filled(words, {**kind.params, **spec.params} if are_of_kind else spec.params)
+
+
+def _filled_command(command: list[str], params: Mapping[str, Any], later: Values | None, spec: JobSpec) -> list[str]:
+    values = {key: [param_text(value)] for key, value in params.items() if key.isidentifier()}
+    if spec.array is not None:
+        values.pop("array_index", None)  # a number
+    return _filled(kept_as_text(command, {**values, **(later or {})}, spec.resume_with), params)
+
+
+def _filled(words: list[str], params: Mapping[str, Any]) -> list[str]:
+    texts = {key: param_text(value) for key, value in params.items()}
+    return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
 
 
 def _shell_variables(command: Iterable[str]) -> set[str]:

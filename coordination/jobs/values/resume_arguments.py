@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
+from coordination.jobs.shell.commands import SHELLS, script_positions
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, is_on_host
 
 MAX_WORDS = 100
@@ -23,9 +24,6 @@ _KEY = re.compile(r"[-+]*[\w.-]+=")  # as in --resume=PATH, and in Hydra's +ckpt
 _PATH_LIKE = re.compile(r"[/*]|^\.$|\.(?:pt|pth|ckpt|tar|pkl|safetensors|h5|keras|zip|bin|npz|msgpack|db|json|txt)$")
 _NO_CHECKPOINT = re.compile(r"://|\.(?:ya?ml|toml|ini|cfg|gin|py)$")
 _UNFILLED = re.compile(r"\$[A-Za-z_{(][\w}]*|\{[A-Za-z_][\w.-]*\}")
-_SHELLS = frozenset({"sh", "bash", "dash", "ksh", "zsh", "ash"})
-_SCRIPT_FLAG = re.compile(r"-[abd-zA-Z]*c[a-zA-Z]*")
-_WITH_VALUE = re.compile(r"[-+][a-zA-Z]*[oO]|--rcfile|--init-file")
 _READS_ARGUMENTS = re.compile(r"\$\{?[@*1-9#]|\bgetopts\b")
 
 
@@ -146,7 +144,7 @@ def check_command(command: Sequence[str], batch_script: str | None) -> None:
     if command and command[0] == "p2p-call":
         raise ValueError("a function takes no command-line arguments; let it load its checkpoint if that exists")
     script = command[at] if (at := _script_position(command)) is not None else None
-    if batch_script is not None and re.match(rf"#!.*\b(?:{'|'.join(_SHELLS)})\b", batch_script):
+    if batch_script is not None and re.match(rf"#!.*\b(?:{'|'.join(SHELLS)})\b", batch_script):
         script = batch_script
     if script is not None and not _READS_ARGUMENTS.search(script):
         raise ValueError(
@@ -162,11 +160,4 @@ def appended(command: Sequence[str], words: Sequence[str], env: Mapping[str, str
 
 def _script_position(command: Sequence[str]) -> int | None:
     """The position of SCRIPT in ``sh -c SCRIPT``, which may follow a launcher such as ``env`` or ``uv run``."""
-    for shell in (at for at, word in enumerate(command) if word.rpartition("/")[2] in _SHELLS):
-        at, has_script = shell + 1, False
-        while at < len(command) and command[at].startswith(("-", "+")):
-            has_script = has_script or _SCRIPT_FLAG.fullmatch(command[at]) is not None
-            at += 2 if _WITH_VALUE.fullmatch(command[at]) else 1
-        if has_script and at < len(command):
-            return at
-    return None
+    return next((script for _, script in script_positions(command)), None)

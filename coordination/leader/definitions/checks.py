@@ -10,8 +10,10 @@ from typing import Any, NamedTuple
 
 from config.typed import Place, join
 from coordination.errors import InvalidInput
+from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.series import Submitter
+from coordination.jobs.shell.params import kept_as_text
 from coordination.jobs.training_loops import ITERATION, name_of
 from coordination.jobs.values import choices
 from coordination.leader.auto_submit import iterations, population
@@ -45,6 +47,7 @@ def check(kinds: Kinds, now_ms: int, voters: Voters = UPGRADED, *, rejects_mista
     """Raises InvalidInput with the file's line, and Refused if `voters` could not read it. The folders need not have
     been uploaded."""
     kinds = kinds.with_folders({folder: {"working_dir": ANY_ROOT} for folder in kinds.named_folders} | kinds.folders)
+    _check_varied(kinds)
     required = Requirements()
     states = {f"{name_of(loop)}@{WITH_STATE.version}" for loop in kinds.loops}
     for sample in _samples(kinds):
@@ -88,6 +91,17 @@ def _published(kinds: Kinds) -> set[str]:
         return {flow.publishes for flow in flows_of(kinds)}
     except (InvalidInput, ValueError):  # a node's own file need not have passed `check`
         return set()
+
+
+def _check_varied(kinds: Kinds) -> None:
+    """The samples have only some of the values of `vary`, but each must stay text in the kind's command."""
+    for name, kind in kinds.by_name.items():
+        if kind.populate is not None and kind.command is not None:
+            try:
+                kept_as_text(kind.command, {key: [*map(param_text, vary)] for key, vary in kind.populate.vary.items()})
+            except InvalidInput as error:
+                field = error.field.replace("params.", "populate.vary.", 1)
+                raise kinds.error_at(("kinds", name), field, error.detail) from None
 
 
 def _samples(kinds: Kinds) -> Iterator[_Sample]:

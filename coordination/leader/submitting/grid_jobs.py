@@ -19,6 +19,7 @@ from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, 
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.jobs.shell.commands import SHELLS
 from coordination.jobs.values import output_paths
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.leader.submitting.validator import check_filled
@@ -26,7 +27,6 @@ from coordination.leader.submitting.validator import check_filled
 MAX_COMPARED = 5_000  # members whose output paths are compared; a larger grid in one directory needs {array_index}
 _NOT_IN_PATHS = re.compile(r"[*?$\[\]{}]|^~|(?:^|/)\.{0,2}(?:/|\Z)")
 MAX_SCRIPT_CHARS = 10_000  # read from a shell script, because `shlex` is slow
-_SHELLS = frozenset({"sh", "bash", "dash", "ksh", "zsh"})
 _WITH_OWN_BRACES = frozenset({"awk", "gawk", "mawk", "nawk", "jq", "yq", "perl", "sed", "xargs"})
 _SCRIPT_FLAG = re.compile(r"-[a-z]*c")
 _CODE = re.compile(r"""[\s"'();]""")
@@ -62,8 +62,10 @@ class GridJob:
         if is_rows and spec.command is None:  # a kind rejects other params
             known = {*kind.params, *names_in(" ".join(kind.command or ()))}
             passed = [name for name in names if name in known]
+        later = {name: [param_text(value)] for name, value in spec.params.items() if name.isidentifier()}
+        later |= {name: self._grid.values(name) for name in names}
         try:
-            command = self._kinds.command(self._with_params(_unfilled(*spec.params, *passed)), self._kind)
+            command = self._kinds.command(self._with_params(_unfilled(*spec.params, *passed)), self._kind, later)
         except InvalidInput as error:
             if (name := error.field.removeprefix("params.")) in names:
                 raise InvalidInput("grid", f"{name}: {error.detail}") from None
@@ -165,7 +167,7 @@ def placeholders_meant_in(command: Iterable[str]) -> Iterator[str]:
                 yield from placeholders_meant_in(inner)
         elif not _CODE.search(word):
             yield from _PLACEHOLDER.findall(word)
-        is_shell, before = is_shell or program in _SHELLS, word
+        is_shell, before = is_shell or program in SHELLS, word
 
 
 def _commands(script: str) -> list[list[str]]:
