@@ -22,6 +22,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from config.private_files import open_private
 from coordination.events import WARNINGS, Event
 from coordination.events import EventType as E
 from coordination.shared_log import LogEnd, WrittenEvents
@@ -43,11 +44,12 @@ class RotatingFile:
 
     def __init__(self, path: Path, *, limit: int = ROTATE_BYTES, kept: int = KEPT) -> None:
         self._path, self._limit, self._kept = path, limit, kept
-        path.parent.mkdir(parents=True, exist_ok=True)
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._open()
 
     def _open(self) -> None:
-        self._file = self._path.open("ab", buffering=0)  # a buffer would retain data that did not fit on the disk
+        # A buffer would retain data that did not fit on the disk.
+        self._file = open(self._path, "ab", buffering=0, opener=open_private)  # noqa: SIM115 - see `close`
         status = os.fstat(self._file.fileno())
         self._inode, self._device = status.st_ino, os.major(status.st_dev)  # device 0: it may be on another machine
 

@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
+from config.private_files import open_private
 from coordination.events import Event
 
 PATIENCE_SECONDS = 30.0  # after this the holder of the lock counts as frozen, and the others write without the lock
@@ -74,7 +75,7 @@ class WrittenEvents:
     def _open(self) -> FileIO | None:
         """Opens the file beside the log. Returns None if it cannot be created: then this node writes all events."""
         try:
-            return FileIO(os.open(self._path, os.O_RDWR | os.O_CREAT, 0o666), "r+")
+            return FileIO(open_private(self._path, os.O_RDWR | os.O_CREAT), "r+")
         except OSError:
             return None
 

@@ -20,6 +20,7 @@ from typing import Any
 
 from config import contexts
 from config.access import SettingsError
+from config.private_files import open_private
 from config.settings import ROOT, Settings, load, log_file
 from coordination.findings import readiness
 from coordination.http.endpoint import Endpoint, tls_context
@@ -125,8 +126,8 @@ def _command(flags: Sequence[str]) -> list[str]:
 
 
 def _start(flags: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
-    log.parent.mkdir(parents=True, exist_ok=True)
-    with log.open("ab") as out:
+    log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with open(log, "ab", opener=open_private) as out:
         return subprocess.Popen(
             _command(flags),
             stdin=subprocess.DEVNULL,

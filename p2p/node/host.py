@@ -19,6 +19,7 @@ from p2p.filestore.quota.limit import TURN_SECONDS, Quota
 from p2p.filestore.storing import job_storage
 from p2p.filestore.storing.store import Store
 from p2p.filestore.tree_cache import TreeCache
+from p2p.node import private_folders
 from p2p.node.job_use import WorkerUse
 from p2p.node.parts import NodeParts, StartError, log
 from p2p.node.shutdown import ShutdownRequested
@@ -36,10 +37,10 @@ T = TypeVar("T")
 
 
 async def lock_data_dir(node: NodeParts) -> None:
-    """Creates the data and log directories, and locks the former. It is private because it holds jobs' environments."""
-    for folder, mode in ((node.settings.data_dir, 0o700), (node.settings.log_dir, 0o777)):
+    """Creates the data and log directories, locks the former, and makes both private."""
+    for folder in (node.settings.data_dir, node.settings.log_dir):
         try:
-            folder.mkdir(mode=mode, parents=True, exist_ok=True)
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             if is_full(error):
                 raise
@@ -49,6 +50,8 @@ async def lock_data_dir(node: NodeParts) -> None:
     except CannotLock as error:
         raise StartError(f"{error} (--data-dir)") from None
     node.on_stop.append(lambda: lock.give_back(held))
+    await asyncio.to_thread(private_folders.close_data, node.settings.data_dir)
+    await asyncio.to_thread(private_folders.close_logs, node.settings.log_dir)
 
 
 async def bind_port(node: NodeParts) -> socket.socket:

@@ -1,7 +1,8 @@
 """Writes a node's messages to its standard error, which a shell has usually redirected to ``logs/p2p.log``.
 
 The node knows the file's name only from its descriptor. When logrotate or an operator has moved or deleted the file,
-the node opens that name again, for standard output too, so that tracebacks and child processes follow.
+the node opens that name again, for standard output too, so that tracebacks and child processes follow. The
+shell and logrotate create the file with their umask, so the node makes it private.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
+from config.private_files import make_private, open_private
 from p2p.raft.storage.room import is_full
 
 STDOUT = 1
@@ -32,6 +34,7 @@ class NodeLog(logging.StreamHandler[TextIO]):
         path, status = Path(f"/proc/self/fd/{descriptor}").readlink(), os.fstat(descriptor)
         if stat.S_ISREG(status.st_mode) and os.path.samestat(status, path.stat()):
             self._path = path
+            make_private(descriptor)
             # After `>` and a truncation, the next line would be written at the old offset, behind zero bytes.
             fcntl.fcntl(descriptor, fcntl.F_SETFL, fcntl.fcntl(descriptor, fcntl.F_GETFL) | os.O_APPEND)
 
@@ -50,7 +53,7 @@ class NodeLog(logging.StreamHandler[TextIO]):
                 if os.path.samestat(old, self._path.stat()):
                     return
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
-            new = os.open(self._path, flags, stat.S_IMODE(old.st_mode))
+            new = open_private(self._path, flags)
             try:
                 os.dup2(new, descriptor)
                 if os.path.samestat(old, os.fstat(STDOUT)):
