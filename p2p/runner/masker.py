@@ -4,6 +4,9 @@ The program writes to pipes. The masking process is neither part of the job nor 
 memory limits of the job do not reach it, and it continues if the runner hangs or dies. This process also holds the
 pipes open, and a thread takes over the copying if the masking process dies or cannot be started.
 
+Starting the masking process costs ten times as much as running a short job, and every job of a cluster with a token has
+a credential to mask. The process is therefore started only once there is output, or the job has run for a second.
+
 The cost grows with the number of lines in the values, so a value with hundreds of lines slows down a job that writes
 megabytes of output.
 """
@@ -17,7 +20,7 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 
@@ -26,6 +29,7 @@ from p2p.runner.linux import tags
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 
 STARTUP_MS = 25  # about that of the masking process. A job that finishes sooner does not wait for it
+SILENT_MS = 1_000  # how long a job without output runs without a masking process
 
 
 class Masker:
@@ -69,11 +73,12 @@ class Masker:
         self._copied.add_done_callback(lambda _: then())
 
     def _copy(self, pipes: list[tuple[int, int]], control: int, handles: ExitStack) -> None:
-        process = None
+        process, sources = None, [source for source, _ in pipes]
         try:
             with handles:
-                process = self._start_process([control, *(handle for pair in pipes for handle in pair)])
-                if process is not None and not _finishes_soon(control):
+                if _is_needed(control, sources):
+                    process = self._start_process([control, *(handle for pair in pipes for handle in pair)])
+                if process is not None and not _finishes_soon(control, sources):
                     _let_run(process)
                 masking.pump(masking.Mask(self._values), pipes, control)  # the process normally leaves nothing
         finally:
@@ -101,10 +106,22 @@ class Masker:
         return process
 
 
-def _finishes_soon(control: int) -> bool:
+def _is_needed(control: int, sources: Sequence[int]) -> bool:
+    """Waits until it is known whether the job lasts long enough for a masking process."""
+    _happens(dict.fromkeys([control, *sources], select.POLLIN), SILENT_MS)
+    return not _finishes_soon(control, sources)
+
+
+def _finishes_soon(control: int, sources: Sequence[int]) -> bool:
+    """Closed pipes count too, because a busy runner notices an exit much later."""
+    return all(_happens({control: select.POLLIN, source: select.POLLHUP}, STARTUP_MS) for source in sources)
+
+
+def _happens(events: Mapping[int, int], within_ms: int) -> bool:
     poll = select.poll()
-    poll.register(control, select.POLLIN)
-    return bool(poll.poll(STARTUP_MS))
+    for handle, event in events.items():
+        poll.register(handle, event)
+    return bool(poll.poll(within_ms))
 
 
 def _let_run(process: subprocess.Popen[bytes]) -> None:

@@ -2,7 +2,7 @@
 
 The child gets its own session, an empty stdin, its log files in append mode (so that truncating them is safe) or
 /dev/null, default signal dispositions, no descriptor of the runner, and exactly the given environment. A job with
-secrets or `piped_logs` gets the pipes of a `Masker` in place of its log files.
+values to mask or `piped_logs` gets the pipes of a `Masker` in place of its log files.
 """
 
 from __future__ import annotations
