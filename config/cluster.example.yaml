@@ -19,7 +19,7 @@ log_dir: logs
 # resources: config/resources.yaml   # overrides detection: cpus, memory_mb, disk_mb, only_gpus, gpus, fixture, labels
 worker: true
 # auth_token_file: /etc/p2p/token    # mode 0600, at least 16 characters
-local_reads: true                 # false: a GET from this machine needs a token too
+local_reads: true                 # false: the node's own user needs a token for the status pages too
 # tls_cert: /etc/p2p/node.pem       # mutual TLS between nodes: all three or none (docs/operating/tls.md)
 # tls_key: /etc/p2p/node.key        # mode 0600
 # tls_ca: /etc/p2p/ca.pem           # a CA that signs only this cluster's nodes

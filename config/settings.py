@@ -491,7 +491,7 @@ class Settings(Section):
     worker: bool = Field(True, description="whether this node runs jobs")
     auth_token: SecretStr | None = Field(None, repr=False)
     auth_token_file: OwnPath | None = Field(None, description="file that contains the cluster token, with mode 600")
-    local_reads: bool = Field(True, description="whether GETs from loopback may read jobs and logs without a token")
+    local_reads: bool = Field(True, description="whether the node's user and root need no token for status pages")
     tls_cert: OwnPath | None = Field(None, description="this node's certificate, with the chain up to the CA (PEM)")
     tls_key: OwnPath | None = Field(None, description="private key of `tls_cert` (PEM), with mode 600")
     tls_ca: OwnPath | None = Field(None, description="certificate of a CA that signs only this cluster's nodes (PEM)")

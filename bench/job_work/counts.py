@@ -20,7 +20,6 @@ WAITING = (
     ("requests", "GET /jobs/ID"),
     ("requests", "GET /events"),
     ("thread hops", "QueueReader.asked.<locals>.ask"),
-    ("thread hops", "socket_owner"),
 )
 
 Work = Counter[tuple[str, str]]  # by kind and name

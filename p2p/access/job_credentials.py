@@ -1,8 +1,9 @@
 """The credentials that jobs get in ``P2P_TOKEN``, with which they act as their submitters.
 
 A credential names an attempt and its submitter, and is signed (HMAC-SHA256) with a key that only this node has. It is
-valid on this node while the attempt runs here. Nothing but the key is stored, so issuing a credential needs no write,
-and a credential survives a restart of the node and a rotation of the cluster token.
+valid on this node while the attempt runs here, and only for the accounts that the attempt runs as. Nothing but the key
+is stored, so issuing a credential needs no write, and a credential survives a restart of the node and a rotation of the
+cluster token.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import hmac
 import json
 import logging
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -23,6 +24,7 @@ from coordination.errors import Refused
 
 log = logging.getLogger(__name__)
 
+VARIABLE = "P2P_TOKEN"
 KEY_FILE, KEY_BYTES = "job-credentials.key", 32
 
 
@@ -38,10 +40,15 @@ class CredentialClaim(NamedTuple):
 
 class JobCredentials:
     """`running` returns the claim of an attempt that runs on this node, or None. It raises Refused (503) while
-    the node does not know its attempts yet."""
+    the node does not know its attempts yet. `runs_as` returns whether a uid is one of a running attempt's."""
 
-    def __init__(self, key: bytes, running: Callable[[str, int], CredentialClaim | None]) -> None:
-        self._key, self._running = key, running
+    def __init__(
+        self,
+        key: bytes,
+        running: Callable[[str, int], CredentialClaim | None],
+        runs_as: Callable[[CredentialClaim, int], Awaitable[bool]],
+    ) -> None:
+        self._key, self._running, self.runs_as = key, running, runs_as
 
     def issue(self, claim: CredentialClaim) -> str:
         return self._signed(_encoded(json.dumps(claim, separators=(",", ":")).encode()))

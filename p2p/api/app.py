@@ -117,7 +117,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
     async def _check_access(request: web.Request, policy: Policy) -> Caller:
         """Runs `Gate.check`, and records the name of a node that has the wrong token."""
         try:
-            return await gate.check(request, policy.role, for_workers=policy.for_workers)
+            return await gate.check(request, policy.role, for_workers=policy.for_workers, tokenless=policy.tokenless)
         except ProblemError as problem:
             wrong_token = problem.status == 401 and context.token.current and request.path.startswith(PEER_PATHS)
             if wrong_token and ASKER in request.headers and not has_workers_credential(request):

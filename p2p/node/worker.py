@@ -48,6 +48,7 @@ from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import AttemptHook, WorkerHooks
+from p2p.worker.inspection import accounts
 from p2p.worker.launch import gang_interface
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
@@ -94,8 +95,15 @@ async def start_job_credentials(node: NodeParts) -> None:
         local = worker.allocations.jobs.get((job, attempt))
         return None if local is None or local.ended else local.claim
 
+    async def runs_as(claim: CredentialClaim, uid: int) -> bool:
+        worker = node.info.worker()
+        if worker is None or (local := worker.allocations.jobs.get((claim.job, claim.attempt))) is None:
+            return False
+        return await accounts.runs_as(local, uid, worker.runner.runner_pid)
+
     if node.settings.worker and node.token.current is not None:
-        node.job_credentials = JobCredentials(await asyncio.to_thread(load_key, node.settings.data_dir), running)
+        key = await asyncio.to_thread(load_key, node.settings.data_dir)
+        node.job_credentials = JobCredentials(key, running, runs_as)
 
 
 async def find_site(node: NodeParts) -> NodeSite:

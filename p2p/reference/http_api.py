@@ -164,7 +164,8 @@ def _details(operation: dict[str, Any], shapes: dict[str, Any], common: set[str]
     ]
     special = [f"[{status}](#errors)" for status in _errors(operation) if status not in common]
     yield "; ".join(answers) + (f"; or {', '.join(special)}" if special else "") + ".\n"
-    by = f"Role: {operation['x-role']}. Served by {operation['x-answered-by']}"
+    tokenless = ", or no token from the node's own user" if operation.get("x-tokenless") else ""
+    by = f"Role: {operation['x-role']}{tokenless}. Served by {operation['x-answered-by']}"
     yield f"{by}; {FRESHNESS_LINK}: {', '.join(takes)}.\n" if takes else f"{by}.\n"
 
 

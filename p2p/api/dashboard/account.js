@@ -74,7 +74,7 @@ export function keepAccount(button) {
   useLink();
   window.addEventListener("hashchange", () => useLink() && location.reload());
   onTokenNeeded(askToken);
-  button.addEventListener("click", () => (token() === null ? signIn("If the cluster has a token, every change and all access from another machine need one.") : signOut()));
+  button.addEventListener("click", () => (token() === null ? signIn("If the cluster has a token, you need one to see or change jobs.") : signOut()));
   document.addEventListener("click", explain, { capture: true });
   return () => {
     const { me } = state;

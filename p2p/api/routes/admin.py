@@ -31,7 +31,7 @@ class TransferBody(StrictModel):
     to: NodeName | None = Field(None, description="the voter to make leader; by default the first successor")
 
 
-@routes.get("/admin/voters", Policy(VIEWER, awaits_deposed=True))
+@routes.get("/admin/voters", Policy(VIEWER, awaits_deposed=True, tokenless=True))
 @operation("listVoters", fresh(), query=(CONSISTENCY,))
 async def voters(request: web.Request) -> Json[Voters]:
     """Lists the voters as the leader sees them, with their disk ids and journal positions."""

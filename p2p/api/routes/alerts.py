@@ -64,7 +64,7 @@ class Alerts(TypedDict):
     as_of: AsOf
 
 
-@routes.get("/alerts", Policy(VIEWER, LOCAL))
+@routes.get("/alerts", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("listAlerts", fresh(), query=(THIS_NODE_ONLY,))
 async def standing(request: web.Request) -> Json[Alerts]:
     """Lists the active alerts of all nodes, oldest first. While no leader responds, the list has a voter's copy of the

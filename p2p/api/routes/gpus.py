@@ -50,7 +50,7 @@ class _OwnGpus(TypedDict):
     gpus: list[LocalGpu]
 
 
-@routes.get("/gpus", Policy(VIEWER, LOCAL))
+@routes.get("/gpus", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("listGpus", query=(THIS_NODE_ONLY,))
 async def gpus(request: web.Request) -> Json[Gpus]:
     """Lists every GPU of the cluster, with its jobs and utilization."""

@@ -112,7 +112,7 @@ class Mark(Marks, total=False):
     lock_out: Annotated[LockOut, says("only after a drain that declares the node gone")]
 
 
-@routes.get("/", Policy(VIEWER, LOCAL))
+@routes.get("/", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("index", query=None)
 async def index(request: web.Request) -> Json[Index]:
     """Lists every endpoint with its method and purpose."""
@@ -140,7 +140,7 @@ async def health(request: web.Request) -> Json[Health]:
     return answer(request, {"status": "ok"})
 
 
-@routes.get("/ready", Policy(VIEWER, LOCAL))
+@routes.get("/ready", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("ready", query=None)
 async def ready(request: web.Request) -> Json[Ready]:
     """Responds with 200 if this node can accept work, or else with 503 and the reason.
@@ -154,7 +154,7 @@ async def ready(request: web.Request) -> Json[Ready]:
     return answer(request, {"ready": True})
 
 
-@routes.get("/status", Policy(VIEWER, LOCAL))
+@routes.get("/status", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("status", fresh(), query=(BRIEF, *FRESHNESS))
 async def status(request: web.Request) -> Json[Status | BriefStatus]:
     """Returns the status of this node and of the queue."""
@@ -171,7 +171,7 @@ async def status(request: web.Request) -> Json[Status | BriefStatus]:
     return answer(request, body, as_of=as_of)
 
 
-@routes.get("/nodes", Policy(VIEWER, PAGE, needs_copy=False))  # every member knows the nodes from gossip
+@routes.get("/nodes", Policy(VIEWER, PAGE, needs_copy=False, tokenless=True))  # every member knows them from gossip
 @operation("listNodes", fresh(), query=FRESHNESS)
 async def nodes(request: web.Request) -> Json[Nodes]:
     """Lists all nodes by id, with their state, role, resources and running jobs."""
@@ -243,7 +243,7 @@ async def mark(request: web.Request, body: MarkBody) -> Json[Mark]:
     return answer(request, row)
 
 
-@routes.get("/metrics", Policy(VIEWER, LOCAL))
+@routes.get("/metrics", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("metrics", METRICS, query=None)
 async def metrics(request: web.Request) -> web.Response:
     """Returns this node's metrics as Prometheus text, or as OpenMetrics if the Accept header requests it."""

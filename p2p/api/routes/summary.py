@@ -29,7 +29,7 @@ ALL = flag("all", "1: the text omits nothing, even if it does not fit on a scree
 _ANSWER = DeclaredAnswer(media=f"{TEXT}, {JSON}", about=f"JSON with `Accept: {JSON}`", headers=AS_OF_HEADERS)
 
 
-@routes.get("/summary", Policy(VIEWER, PAGE))
+@routes.get("/summary", Policy(VIEWER, PAGE, tokenless=True))
 @operation("fleetSummary", _ANSWER, query=(SINCE, ALL, *FRESHNESS), beyond=CHECKED)
 async def summary(request: web.Request) -> Json[Summary] | web.Response:
     """Returns what happened in a period, as one screen of text. It shows how busy the GPUs were, the work of each kind,

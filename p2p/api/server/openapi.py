@@ -61,8 +61,9 @@ done. After 504 the outcome is unknown: retry with the same `Idempotency-Key`.
 AUTH = {
     True: "Send `Authorization: Bearer TOKEN`, with the cluster's token or a user's. Each endpoint states the least "
     "role that it needs (`x-role`): viewer, member or admin. A member can change only their own jobs, files and "
-    "schedules. A GET from the node's own machine without a token counts as a viewer's, unless `local_reads` is off.",
-    False: "Without a token, a node listens on loopback only, and accepts writes only from its own user or root.",
+    "schedules. The node's own user and root can read the status pages (`x-tokenless`) over loopback without a token, "
+    "unless `local_reads` is off.",
+    False: "Without a token, a node listens on loopback only, and serves only its own user and root.",
 }
 PROBLEMS = {
     400: "the request is malformed",
@@ -273,6 +274,7 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
         "x-checked-beyond": _checked_beyond(op),
         "x-answered-by": "the receiving node" if declaration.policy.place is LOCAL else "the leader",
         "x-role": declaration.policy.role.label,
+        **({"x-tokenless": True} if declaration.policy.tokenless else {}),
     }
     medias = (JSON, MSGPACK_TYPES[0]) if declaration.writes else (JSON,)
     if op.body is not None:

@@ -64,9 +64,10 @@ class Policy:
     accepts_bytes: bool = False
     lenient_json: bool = False  # the body contains JSON that a job wrote, so duplicate keys are no error
     for_workers: bool = False  # an untrusted node may call it, so the handler must limit a caller via ``worker``
+    tokenless: bool = False  # a status page: the node's own account and root may read it without the cluster's token
 
 
-UNKNOWN = Policy(VIEWER, LOCAL)  # any user may learn that a path or method does not exist
+UNKNOWN = Policy(VIEWER, LOCAL, tokenless=True)  # any user may learn that a path or method does not exist
 _POLICY, _TAG = "policy", "tag"
 
 

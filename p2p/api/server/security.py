@@ -1,11 +1,11 @@
 """Authenticates every request before its handler runs, and checks the caller's role against the route's `policy`.
 
-On a cluster with a token, a request carries the cluster token, a user's token or a job's credential. A GET from
-loopback without any token is served as a viewer's, so local users can read the queue and logs, but not job files, which
-hold data and weights.
+On a cluster with a token, a request carries the cluster token, a user's token or a job's credential. A node
+without a token listens on loopback only.
 
-Without a token, a node listens on loopback only, and accepts writes only from its own user or root. It identifies the
-user by the owner of the connecting socket, like PostgreSQL's ``peer`` method.
+A request without a token is admitted only from the node's own account or root. The node identifies the account by the
+owner of the connecting socket, like PostgreSQL's ``peer`` method. On a cluster with a token, such a request may read
+only the status pages, because confined jobs and ssh tunnels share that account.
 
 A request with proxy headers always needs the token, because a local reverse proxy forwards remote requests. A foreign
 Host (DNS rebinding), Origin or Sec-Fetch-Site is rejected: both attacks have run commands on similar systems.
@@ -28,6 +28,7 @@ from aiohttp import web
 from config import submitter
 from config.access import JOB_TOKEN_PREFIX
 from coordination.access.callers import Caller, Role, Via
+from coordination.http.socket_owner import ask_kernel, read_proc_net
 from coordination.releases import LEVEL_HEADER, PREVIOUS_LEVEL, too_old
 from coordination.wording import clock
 from p2p.access import untrusted, users
@@ -41,8 +42,7 @@ from p2p.api.server.context import Context
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.new_tokens import NewTokens
 from p2p.api.server.open_reads import OpenReads
-from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
-from p2p.api.server.socket_owner import socket_owner
+from p2p.api.server.policy import NODE, OPEN, Permission
 from p2p.cluster.lock_out import REMOVED
 from p2p.cluster.outdated_nodes import OUTDATED
 from p2p.cluster.refused_nodes import ASKER, ROTATED, UNTRUSTED
@@ -71,7 +71,7 @@ def has_workers_credential(request: web.Request) -> bool:
 
 class Gate:
     """The access rules of one node. `names` are the host names that it accepts, in addition to IP addresses. With
-    `local_reads`, a GET from loopback needs no token if a viewer may make it."""
+    `local_reads`, its own account and root need no token for a status page."""
 
     def __init__(
         self,
@@ -91,7 +91,9 @@ class Gate:
         self._workers = untrusted.Holders(access)
         self._is_untrusted = (token.current or "").startswith(untrusted.PREFIX)  # this node itself
 
-    async def check(self, request: web.Request, needed: Permission, *, for_workers: bool = False) -> Caller:
+    async def check(
+        self, request: web.Request, needed: Permission, *, for_workers: bool = False, tokenless: bool = False
+    ) -> Caller:
         """Returns who makes the request. Raises Problem (400, 401, 403, 413, 429, 503) unless it is allowed."""
         self._check_host(request)
         self._check_origin(request)
@@ -100,10 +102,8 @@ class Gate:
             return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
         if self._tls and request.path.startswith(PEER_PATHS) and not has_workers_credential(request):
             self._check_certificate(request)
-        reading = request.method in SAFE_METHODS and needed is VIEWER
         if self._token.current is None:
-            # A job's credentials are not for the other users of this machine.
-            return await self._local_caller(request, reading=reading and "unmasked" not in request.query)
+            return await self._local_caller(request)
         if (given := bearer_token(request)) is not None:
             caller = await self._authenticate(request, given)
             if caller.via != "worker":
@@ -112,7 +112,7 @@ class Gate:
                 detail = f"{caller.name} is an untrusted node, and may not do this; {_ELSEWHERE}"
                 raise ProblemError(403, detail, field=UNTRUSTED)
             return caller
-        if reading and self._local_reads and self._from_loopback(request) and not _came_through_proxy(request):
+        if tokenless and request.method in SAFE_METHODS and self._local_reads and await self._is_own_account(request):
             return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
         if self._is_untrusted:
             raise _not_served_here("")
@@ -148,7 +148,7 @@ class Gate:
         if (expired_at := self._token.expiry_of(given)) is not None:
             return self._with_former_token(request, expired_at)
         if given.startswith(JOB_TOKEN_PREFIX):
-            return self._job_caller(request, given)
+            return await self._job_caller(request, given)
         if given.startswith(untrusted.PREFIX):
             return await self._worker_caller(request, given)
         holder = users.identify(self._access, given)
@@ -164,14 +164,15 @@ class Gate:
             raise _unauthorized("the token was revoked, or does not belong to this cluster")
         raise _unauthorized("the token is neither the cluster's token nor a user's")
 
-    def _job_caller(self, request: web.Request, given: str) -> Caller:
+    async def _job_caller(self, request: web.Request, given: str) -> Caller:
         """Raises Problem (401), and Refused (503) just after a restart. Failures are not delayed, because a stray
         process of a finished job would slow down every client on its machine, and a signature cannot be guessed."""
-        if not self._from_this_machine(request):  # a job that prints its environment shows the credential to viewers
+        if not self._from_this_machine(request):
             raise _unauthorized("a job's credential is valid only in requests from the node's own machine")
-        claim = self._jobs.verify(given) if self._jobs is not None else None
-        if claim is None:
+        if self._jobs is None or (claim := self._jobs.verify(given)) is None:
             raise _unauthorized("a job's credential is valid only on the job's node, and only while its attempt runs")
+        if (uid := await self._owner(request)) is None or not await self._jobs.runs_as(claim, uid):
+            raise _unauthorized("a job's credential is valid only for the accounts that the job runs as")
         if (role := users.role_of_job(self._access, claim.user)) is None:
             raise _unauthorized(f"this job was submitted by {claim.user}, who is no longer a user")
         if users.is_cut_off(self._access, claim.user, claim.job):
@@ -207,15 +208,18 @@ class Gate:
         detail = f"this node's cluster token was rotated. {advice} the new token in its token file and restart it"
         raise ProblemError(401, detail, field=ROTATED, headers={"WWW-Authenticate": "Bearer"})
 
-    async def _local_caller(self, request: web.Request, *, reading: bool) -> Caller:
+    async def _local_caller(self, request: web.Request) -> Caller:
         """The caller on a cluster without a token. Raises Problem (401)."""
         if _came_through_proxy(request):
             raise _unauthorized(
                 "this request came through a proxy, and without a token a node serves only local users; "
                 "start it with --auth-token-file"
             )
-        if not reading:
-            await self._check_owner(request)
+        if await self._owner(request) not in (os.getuid(), 0):
+            raise _unauthorized(
+                f"without a token, a node serves only its own user (uid {os.getuid()}) and root; "
+                "start it with --auth-token-file to let other users in"
+            )
         return _unrestricted(request, "local")
 
     def _check_host(self, request: web.Request) -> None:
@@ -261,18 +265,22 @@ class Gate:
                 403, "this is for nodes: it needs a certificate of the cluster's CA", field="(connection)"
             )
 
-    async def _check_owner(self, request: web.Request) -> None:
+    async def _is_own_account(self, request: web.Request) -> bool:
+        """Whether the node's account or root makes the request itself, over loopback."""
+        is_local = self._from_loopback(request) and not _came_through_proxy(request)
+        return is_local and await self._owner(request) in (os.getuid(), 0)
+
+    async def _owner(self, request: web.Request) -> int | None:
+        """The uid at the other end of a connection from this machine, or None if it is unknown. Only the fallback
+        needs a thread, so the status pages respond even if a hung disk occupies all threads."""
         connection = request.transport
         if connection is None:
-            raise ProblemError(401, "the connection is gone")
+            return None
         if connection not in self._owners:
             ends = (connection.get_extra_info("peername"), connection.get_extra_info("sockname"))
-            self._owners[connection] = await asyncio.to_thread(socket_owner, *ends)
-        if self._owners[connection] not in (os.getuid(), 0):
-            raise _unauthorized(
-                f"without a token, only the node's own user (uid {os.getuid()}) or root may write, or read a job's "
-                "credentials; start the node with --auth-token-file to let other users do that"
-            )
+            found = (ask_kernel(*ends) or await asyncio.to_thread(read_proc_net, *ends)) if all(ends) else None
+            self._owners[connection] = found.owner if found else None
+        return self._owners[connection]
 
 
 def _check_small(request: web.Request) -> None:

@@ -14,7 +14,7 @@ CREDENTIALS = {
     "cluster": "the cluster token",
     "job": "a job's credential",
     "local": "none, because the cluster has no token",
-    "anonymous": "none; reads from the node's own machine need no token",
+    "anonymous": "none; the node's own user can read only the status pages without a token",
 }
 
 

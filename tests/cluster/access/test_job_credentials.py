@@ -8,8 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.accounts import NOBODY, SOMEBODY, as_user, needs_root
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.secured import log_of, secured_node
+
+SHOW = "echo $P2P_TOKEN | sed 's/./& /'"  # with a space, so that it is not masked
+
+
+def credential_in(line: str) -> str:
+    return "".join(line.split()[:2])
 
 
 @pytest.fixture(scope="module")
@@ -20,9 +27,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 def waiting_job(node: NodeProcess, **fields: object) -> tuple[str, dict[str, str]]:
     """Starts a job that runs until it is cancelled. Returns its id, and headers with its credential."""
-    job = node.submit(command=["sh", "-c", "echo $P2P_TOKEN; exec sleep 600"], requires={"cpus": 0.1}, **fields)
+    job = node.submit(command=["sh", "-c", f"{SHOW}; exec sleep 600"], requires={"cpus": 0.1}, **fields)
     node.wait_for(job, "running")
-    return job, {"Authorization": f"Bearer {wait_until(lambda: log_of(node, job).strip())}"}
+    return job, {"Authorization": f"Bearer {credential_in(wait_until(lambda: log_of(node, job)))}"}
 
 
 def role(node: NodeProcess, headers: dict[str, str]) -> str | int:
@@ -31,15 +38,16 @@ def role(node: NodeProcess, headers: dict[str, str]) -> str | int:
 
 
 def test_sdk_and_sbatch_submit_as_the_owner_and_each_child_has_its_own_credential(node: NodeProcess) -> None:
-    sdk = "import os; from p2p import Client; print(Client().connection.get('/whoami')['via'], os.environ['P2P_TOKEN'])"
-    script = f"{sys.executable} -c \"$0\" && p2pctl slurm sbatch --job-name child --wrap 'echo $P2P_TOKEN'"
-    parent = node.submit(command=["sh", "-c", script, sdk], user="zoe", max_attempts=1)
+    sdk = "from p2p import Client; print(Client().connection.get('/whoami')['via'])"
+    script = f'{sys.executable} -c "$0" && {SHOW} && p2pctl slurm sbatch --job-name child --wrap "$1"'
+    parent = node.submit(command=["sh", "-c", script, sdk, SHOW], user="zoe", max_attempts=1)
     assert node.wait_for(parent, "completed", "failed")["state"] == "completed", log_of(node, parent, "stderr")
-    via, credential, *_ = log_of(node, parent).split()
+    via, shown, *_ = log_of(node, parent).splitlines()
+    credential = credential_in(shown)
     (listed,) = [job for job in node.request("GET", "/jobs")[1]["jobs"] if job["name"] == "child"]
     child = node.wait_for(listed["id"], "completed")
     assert (via, child["user"]) == ("job", "zoe")
-    own = log_of(node, child["id"]).strip()
+    own = credential_in(log_of(node, child["id"]))
     assert own.startswith("p2pjob_") and own != credential
     assert role(node, {"Authorization": f"Bearer {credential}"}) == 401, "its attempt has finished"
     databases = [path for path in node.data.rglob("*.db*") if path.is_file()]
@@ -66,16 +74,48 @@ def test_credential_survives_a_restart_and_follows_the_role_of_its_user(node: No
 
 def test_stopped_job_cannot_use_its_credential_in_its_grace_period(node: NodeProcess) -> None:
     node.request("POST", "/users", {"name": "sam"})
-    script = "trap 'touch term' TERM; echo $P2P_TOKEN $PWD; until [ -e end ]; do sleep 0.1; done"
+    script = f"trap 'touch term' TERM; echo $({SHOW}) $PWD; until [ -e end ]; do sleep 0.1; done"
     job = node.submit(command=["sh", "-c", script], requires={"cpus": 0.1}, user="sam", grace_seconds=600)
     node.wait_for(job, "running")
-    credential, folder = wait_until(lambda: log_of(node, job).split())
+    shown = wait_until(lambda: log_of(node, job))
+    credential, folder = credential_in(shown), shown.split()[2]
     headers = {"Authorization": f"Bearer {credential}"}
     assert node.request("POST", "/users/sam/stop", {})[1]["cancelled"] == 1
     wait_until(Path(folder, "term").exists)
     status, problem = node.request("POST", "/jobs", {"command": ["true"]}, headers=headers)
     Path(folder, "end").touch()
     assert (status, "p2pctl rerun" in problem["detail"]) == (401, True)
+
+
+def test_credential_is_masked_in_logs_processes_and_results_also_after_a_restart(node: NodeProcess) -> None:
+    script = (
+        'echo "[\\"$P2P_TOKEN\\"]" > result.json; env; exec sh -c "until [ -e end ]; do sleep 0.1; done" $P2P_TOKEN'
+    )
+    job = node.submit(command=["sh", "-c", script], requires={"cpus": 0.1})
+    assert "P2P_TOKEN=***" in wait_until(lambda: log_of(node, job)).splitlines()
+    processes = str(node.request("GET", f"/jobs/{job}/processes")[1])
+    assert "***" in processes and "p2pjob_" not in processes
+    node.kill()
+    node.start()
+    (node.data / f"jobs/{job}.1/end").touch()
+    assert node.wait_for(job, "completed")["result"] == ["***"]
+
+
+def test_program_that_needs_a_log_file_gets_one_without_a_credential(node: NodeProcess) -> None:
+    job = node.submit(command=[sys.executable, "-c", "import os; os.fsync(1); print(os.getenv('P2P_TOKEN'))"])
+    assert node.wait_for(job, "completed", "failed")["state"] == "completed"
+    assert log_of(node, job) == "None\n"
+
+
+@needs_root
+def test_credential_works_only_for_the_accounts_of_the_job(node: NodeProcess) -> None:
+    """The job changes its account, as the entry point of an image may."""
+    drop = f"setpriv --reuid {SOMEBODY} --regid {SOMEBODY} --clear-groups"
+    job = node.submit(command=["sh", "-c", f'exec {drop} sh -c "$0; sleep 600"', SHOW], requires={"cpus": 0.1})
+    headers = {"Authorization": f"Bearer {credential_in(wait_until(lambda: log_of(node, job)))}"}
+    assert role(node, headers) == "member"
+    assert [as_user(uid, lambda: role(node, headers)) for uid in (SOMEBODY, NOBODY)] == ["member", 401]
+    node.request("POST", f"/jobs/{job}/cancel")
 
 
 def test_no_folder_or_variable_of_a_job_leads_to_credentials(node: NodeProcess) -> None:

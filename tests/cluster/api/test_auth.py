@@ -4,14 +4,13 @@ other users are forked children that change their uid, so those tests need root.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import http.client
 import inspect
 import json
 import os
 import signal
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,39 +18,18 @@ import psutil
 import pytest
 from aiohttp import web
 
+from coordination.http.socket_owner import socket_owner
 from p2p.access.cluster_token import ClusterToken
 from p2p.api.server.errors import problem_of
 from p2p.api.server.policy import MEMBER
 from p2p.api.server.security import Gate
-from p2p.api.server.socket_owner import socket_owner
+from tests.support.accounts import NOBODY, SOMEBODY, as_user, needs_root
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
 
-NOBODY, SOMEBODY = 65534, 65533
 TOKEN = "correct-horse-battery-staple"
 JSON = {"Content-Type": "application/json"}
-needs_root = pytest.mark.skipif(os.getuid() != 0, reason="only root can act as another user")
-
-
-def as_user(uid: int, act: Callable[[], Any]) -> Any:
-    """Run `act` in a child process as that user and return its result, which must be JSON-serializable."""
-    reading, writing = os.pipe()
-    child = os.fork()
-    if child == 0:  # never returns into pytest
-        with contextlib.suppress(BaseException):
-            os.close(reading)
-            os.setgroups([])
-            os.setgid(uid)
-            os.setuid(uid)
-            os.write(writing, json.dumps(act()).encode())
-        os._exit(0)
-    os.close(writing)
-    with os.fdopen(reading) as answer:
-        text = answer.read()
-    os.waitpid(child, 0)
-    assert text, "the child failed"
-    return json.loads(text)
 
 
 def ask(port: int, method: str, path: str, headers: dict[str, str], host: str = "127.0.0.1") -> list[Any]:
@@ -79,23 +57,17 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @needs_root
-def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(idle_node: NodeProcess) -> None:
-    assert as_user(NOBODY, lambda: ask(idle_node.port, "GET", "/status", {}))[0] == 200
+def test_without_a_token_another_account_neither_reads_nor_writes(idle_node: NodeProcess) -> None:
+    job = idle_node.submit(command=["true"])
+    for path in ("/status", "/whoami", "/jobs", f"/jobs/{job}", f"/jobs/{job}/logs", f"/jobs/{job}/spec", "/events"):
+        assert as_user(NOBODY, lambda path=path: ask(idle_node.port, "GET", path, {}))[0] == 401, path
+    assert as_user(NOBODY, lambda: ask(idle_node.port, "GET", "/health", {}))[0] == 200
     for path in ("/jobs", "/work_queue/clear", "/worker/claim", "/admin/shutdown"):
         status, body, asked = as_user(NOBODY, lambda path=path: ask(idle_node.port, "POST", path, JSON))
         assert (status, asked) == (401, "Bearer"), path
         assert f"uid {os.getuid()}" in json.loads(body)["detail"]
     assert ask(idle_node.port, "POST", "/jobs", JSON)[0] == 201
     assert idle_node.request("GET", "/health")[0] == 200
-
-
-@needs_root
-def test_without_a_token_only_the_owner_reads_the_credentials_of_a_job(idle_node: NodeProcess) -> None:
-    path = f"/jobs/{idle_node.submit(command=['true'], env={'HF_TOKEN': 'very-private'})}/spec"
-    assert "very-private" in str(ask(idle_node.port, "GET", f"{path}?unmasked=1", {})[1])
-    for query, expected in (("", 200), ("?unmasked=1", 401)):
-        status, body, _ = as_user(NOBODY, lambda query=query: ask(idle_node.port, "GET", path + query, {}))
-        assert (status, "very-private" in str(body)) == (expected, False)
 
 
 @needs_root
@@ -192,9 +164,21 @@ def test_without_a_token_a_node_refuses_to_listen_beyond_loopback(tmp_path: Path
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 
 
-def test_with_a_token_health_and_reads_from_loopback_are_open(guarded: NodeProcess) -> None:
-    for path in ("/health", "/status", "/jobs", "/work_queue_status", "/metrics", "/nodes"):
+STATUS_PAGES = ("/status", "/ready", "/metrics", "/nodes", "/work_queue_status", "/work_queue/reasons", "/populator")
+
+
+def test_with_a_token_the_nodes_account_reads_only_status_pages_without_it(guarded: NodeProcess) -> None:
+    job = guarded.submit(command=["true"])
+    for path in STATUS_PAGES:
         assert ask(guarded.port, "GET", path, {})[0] == 200, path
+    for path in ("/jobs", f"/jobs/{job}", f"/jobs/{job}/logs", "/events", "/schedules", "/results"):
+        assert ask(guarded.port, "GET", path, {})[0] == 401, path
+
+
+@needs_root
+def test_with_a_token_another_account_reads_nothing_without_it(guarded: NodeProcess) -> None:
+    for path in (*STATUS_PAGES, "/jobs"):
+        assert as_user(NOBODY, lambda path=path: ask(guarded.port, "GET", path, {}))[0] == 401, path
 
 
 WRONG = {

@@ -126,7 +126,7 @@ def prepare(app: web.Application, node_context: Context) -> None:
     app[USERS] = users.Users(node_context.access)
 
 
-@routes.get("/whoami", Policy(VIEWER, LOCAL))
+@routes.get("/whoami", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("whoami")
 async def whoami(request: web.Request) -> Json[WhoAmI]:
     """Returns the caller's name and role, and when the token expires."""

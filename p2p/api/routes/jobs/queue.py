@@ -141,7 +141,7 @@ class Reasons(results.ReasonGroups):
     as_of: AsOf
 
 
-@routes.get("/work_queue_status", Policy(VIEWER, PAGE))
+@routes.get("/work_queue_status", Policy(VIEWER, PAGE, tokenless=True))
 @operation("queueStatus", fresh(), query=FRESHNESS)
 async def work_queue_status(request: web.Request) -> Json[results.QueueStatus]:
     """Returns an overview of the queue: job counts by state and kind, workers, health and alerts."""
@@ -152,7 +152,7 @@ async def work_queue_status(request: web.Request) -> Json[results.QueueStatus]:
     return answer(request, {**status, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_assignment_status", Policy(VIEWER, PAGE))
+@routes.get("/work_assignment_status", Policy(VIEWER, PAGE, tokenless=True))
 @operation("assignmentStatus", fresh(), query=FRESHNESS)
 async def work_assignment_status(request: web.Request) -> Json[dict[str, results.Assignment]]:
     """Returns the numbers of assigned, completed and failed jobs, keyed by worker."""
@@ -160,7 +160,7 @@ async def work_assignment_status(request: web.Request) -> Json[dict[str, results
     return answer(request, await context(request).operations.assignment_status(), as_of=as_of)
 
 
-@routes.get("/work_queue/history", Policy(VIEWER, PAGE))
+@routes.get("/work_queue/history", Policy(VIEWER, PAGE, tokenless=True))
 @operation("queueHistory", fresh(), query=(LAST_MINUTES, *FRESHNESS))
 async def history(request: web.Request) -> Json[QueueHistory]:
     """Returns per-minute figures: jobs submitted and finished, queue depth, waiting and running times."""
@@ -169,7 +169,7 @@ async def history(request: web.Request) -> Json[QueueHistory]:
     return answer(request, {**history_body, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/stuck", Policy(VIEWER))
+@routes.get("/work_queue/stuck", Policy(VIEWER, tokenless=True))
 @operation("stuckJobs", fresh(), query=(THRESHOLD, *FRESHNESS))
 async def stuck(request: web.Request) -> Json[StuckJobs]:
     """Lists stuck jobs."""
@@ -178,7 +178,7 @@ async def stuck(request: web.Request) -> Json[StuckJobs]:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/failures", Policy(VIEWER))
+@routes.get("/work_queue/failures", Policy(VIEWER, tokenless=True))
 @operation("recentFailures", fresh(), query=(LIMIT, *FRESHNESS))
 async def failures(request: web.Request) -> Json[FailureList]:
     """Lists the most recently failed jobs with their errors."""
@@ -187,7 +187,7 @@ async def failures(request: web.Request) -> Json[FailureList]:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/failed_attempts", Policy(VIEWER))
+@routes.get("/work_queue/failed_attempts", Policy(VIEWER, tokenless=True))
 @operation("failedAttempts", fresh(), query=(FAILED_ON, HOURS, LIMIT, *FRESHNESS))
 async def failed_attempts(request: web.Request) -> Json[FailedAttempts]:
     """Lists failed attempts by node, including those of jobs that succeeded later."""
@@ -206,7 +206,7 @@ async def slow_nodes(request: web.Request) -> Json[SlowNodes]:
     return answer(request, {**await context(request).operations.slow_nodes(), "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/reasons", Policy(VIEWER, PAGE))
+@routes.get("/work_queue/reasons", Policy(VIEWER, PAGE, tokenless=True))
 @operation("queueReasons", fresh(), query=(LAST_MINUTES, *FRESHNESS))
 async def reasons(request: web.Request) -> Json[Reasons]:
     """Groups recently failed jobs and pending jobs by reason."""
@@ -254,7 +254,7 @@ async def release_stuck(request: web.Request, body: StuckBody) -> Json[results.R
     return answer(request, await context(request).operations.release_stuck(body.threshold_seconds))
 
 
-@routes.get("/populator", Policy(VIEWER))
+@routes.get("/populator", Policy(VIEWER, tokenless=True))
 @operation("populatorHealth", fresh(), query=(CONSISTENCY,))
 async def populator(request: web.Request) -> Json[PopulatorHealth]:
     """Returns the populator's health and its target for each kind."""
@@ -276,7 +276,7 @@ async def populate(request: web.Request, body: PopulateBody) -> Json[results.Add
     return answer(request, await context(request).operations.populate(body.force))
 
 
-@routes.get("/daemons", Policy(VIEWER, LOCAL))
+@routes.get("/daemons", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("listDaemons", fresh(), query=(OF_NODE,), problems=(404, 502))
 async def daemons(request: web.Request) -> Json[dict[str, DaemonRecord]] | Relayed:
     """Lists a node's daemons (background loops) with their states."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from aiohttp.test_utils import make_mocked_request
@@ -21,7 +21,7 @@ KEY = bytes(32)
 
 
 def node_running(claim: CredentialClaim | None, key: bytes = KEY) -> JobCredentials:
-    return JobCredentials(key, lambda job, attempt: claim)
+    return JobCredentials(key, lambda job, attempt: claim, AsyncMock(return_value=True))
 
 
 def test_credential_names_its_attempt_and_submitter() -> None:
@@ -69,6 +69,7 @@ def test_key_is_private_and_is_replaced_only_if_corrupt(tmp_path: Path) -> None:
 async def test_credential_from_a_log_is_useless_on_another_machine(peer: str, headers: dict, is_valid: bool) -> None:
     jobs = node_running(JOB)
     gate = Gate(ClusterToken("a-token-of-the-cluster"), Mock(get=lambda *_: None), set(), jobs=jobs)
+    gate._owner = AsyncMock(return_value=1000)
     transport = Mock(get_extra_info={"peername": (peer, 40_000), "sockname": ("203.0.113.11", 8770)}.get)
     sent = {"Host": "localhost", "Authorization": f"Bearer {jobs.issue(JOB)}", **headers}
     with nullcontext() if is_valid else pytest.raises(ProblemError, match="own machine"):

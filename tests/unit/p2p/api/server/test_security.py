@@ -11,7 +11,7 @@ from tests.unit.p2p.api.boxes import TOKEN, boxes
 
 
 async def test_peer_endpoints_need_the_token_on_loopback(tmp_path: Path) -> None:
-    """Local users may read the status endpoints without it."""
+    """The node's account may read the status endpoints without it."""
     async with boxes(tmp_path, "a", token=TOKEN) as nodes:
         assert (await nodes.a.ask("GET", "/health")).status == 200
         assert (await nodes.a.ask("GET", "/daemons")).status == 200
