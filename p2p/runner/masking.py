@@ -132,8 +132,8 @@ class MaskedStream:
 
 
 def mask_of_job(env: Mapping[str, str]) -> Mask:
-    """The mask for the secrets in a job's environment."""
-    return Mask(env.get(word.partition("=")[0], "") for word in env.get("P2P_SECRETS", "").split(","))
+    """The mask for the secrets and the credential in a job's environment."""
+    return Mask(env.get(word.partition("=")[0], "") for word in ["P2P_TOKEN", *env.get("P2P_SECRETS", "").split(",")])
 
 
 def pump(mask: Mask, pipes: Sequence[tuple[int, int]], control: int | None = None) -> None:

@@ -62,6 +62,7 @@ class Scratch:
         """Only a recipe's script has a `wrapper`. Returns and raises as `side_process.run` does."""
         job, work = self.job, str(self.job.work)
         env, cwd = {**env, "PWD": work}, job.work if job.user is None else self._folder
+        secrets = job.secrets_in(env)  # before a launcher renames the variables
         if wrapper and job.launch.container is None:
             env |= line_buffering.variables(env)
         if job.launch.container is not None:
@@ -87,7 +88,7 @@ class Scratch:
             cwd=cwd,
             log=self._folder / LOG,
             seconds=seconds,
-            secrets=[] if job.secrets is None else list(job.secrets.values.values()),
+            secrets=secrets,
             memory_mb=memory_mb and memory_mb + TRACER_MB,
         )
 

@@ -21,7 +21,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.attempt.local_job import NO_MASK, Key, LocalJob
+from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.hooks import CannotStart
 from p2p.worker.reports import progress_log, report_file
@@ -51,10 +51,8 @@ class JobSecrets:
     async def recall(self, key: Key, spec: ClaimedSpec | None) -> Mask:
         """The mask of an attempt that was started before this node's restart. The leader has no `spec` of a
         superseded attempt. Raises RunnerError."""
-        if spec is not None and not spec.secrets:
-            return NO_MASK
         mask = Mask(await self._runner.secrets(key))
-        if not mask and spec is not None:  # the runner was restarted too
+        if not mask and spec is not None and spec.secrets:  # the runner was restarted too
             with suppress(Refused, OutcomeUnknown):
                 mask = Mask((await self._dispatcher.secrets_of(*key, self._node)).values.values())
         return mask

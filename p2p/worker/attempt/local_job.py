@@ -14,6 +14,7 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.scheduling.fit import with_defaults
+from p2p.access import job_credentials
 from p2p.access.job_credentials import CredentialClaim
 from p2p.runner.confinement import behalf
 from p2p.runner.masking import Mask
@@ -97,7 +98,7 @@ class LocalJob:
     confinement: UserConfinement | None = None  # of a job that is `spec.confined`
     reach: Reach | None = None  # of a job that is `spec.confined`; the node accesses nothing else on its behalf
     secrets: SecretValues | None = None  # once the leader has sent them
-    mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
+    mask: Mask = NO_MASK  # of its secrets and its credential, for everything that the node reads from the job
     phase: Phase = Phase.CLAIMED  # changed only by `enter`
     doing: str = ""  # the step of its preparation, such as "running its setup"
     started_ms: int | None = None  # of its main process
@@ -181,6 +182,11 @@ class LocalJob:
             read, write = ([os.path.realpath(path)] if path else [] for path in (reads, writes))
             reach = Reach((*reach.read, *read), (*reach.write, *write))
         return behalf.run(self.user, reach, work, *arguments)
+
+    def secrets_in(self, env: Mapping[str, str]) -> tuple[str, ...]:
+        """The values to mask in the output of its process with this environment: its secrets and its credential."""
+        values = () if self.secrets is None else tuple(self.secrets.values.values())
+        return (*values, credential) if (credential := env.get(job_credentials.VARIABLE)) else values
 
     def reportable(self, text: str) -> str:
         """The text without the job's secrets, and with escapes for the bytes of a file name that are not UTF-8."""

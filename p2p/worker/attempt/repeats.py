@@ -36,6 +36,8 @@ def about_pipes(job: LocalJob, output: str) -> list[JobWarning]:
     if job.spec.secrets or not _NEEDS_FILE.search(output):
         return []
     text = "its output is a pipe, like that of `run`, and has no fsync or seek (for a file, redirect with `> FILE`)"
+    if job.mask:
+        text = "its output is a pipe, in which its credential is masked, and has no fsync or seek (write to a file)"
     return [job_warnings.NEEDS_LOG_FILES(text)]
 
 
@@ -43,7 +45,7 @@ def about_differences(job: LocalJob) -> list[JobWarning]:
     """How the attempt differs from the job's first one."""
     warnings = []
     if job.spec.switched_to_log_files:
-        text = "it was run again with log files, because a pipe has no fsync or seek (to avoid that, use `> FILE`)"
+        text = "it was run again with log files and no P2P_TOKEN, because a pipe has no fsync or seek (write to a file)"
         warnings.append(job_warnings.REPEATED(text))
     if not job.spec.may_be_paused:
         text = "it was run again without pauses for snapshots, because an attempt failed just after one"

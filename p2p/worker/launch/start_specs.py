@@ -18,11 +18,13 @@ from coordination.jobs.values import resume_arguments, start_paths
 from coordination.jobs.values import slurm as slurm_spec
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.reads import trace
+from p2p.access import job_credentials
 from p2p.access.job_credentials import CredentialClaim
 from p2p.runner import line_buffering
 from p2p.runner.client import StartSpec
 from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.environment import Environment
+from p2p.runner.masking import Mask
 from p2p.system import temporary
 from p2p.system.job_user import acting
 from p2p.worker.attempt import withheld_input
@@ -83,6 +85,10 @@ class StartSpecs:
             argv = launch.container.default_command
         env: Mapping[str, str]
         given = self.environment_of(job, cwd or folder)
+        if spec.switched_to_log_files:  # the runner can mask the credential only in a pipe
+            given = Environment(given.shared, {k: v for k, v in given.own.items() if k != job_credentials.VARIABLE})
+        if secrets := job.secrets_in(given.own):
+            job.mask = Mask(secrets)
         if launch.container is None:  # otherwise its init does this, because the image may have a PYTHONPATH
             given = Environment(given.shared, {**given.own, **line_buffering.variables(given)})
         env = given
@@ -125,7 +131,7 @@ class StartSpecs:
             signal_group=spec.signal == "group",
             folders=(OUTPUTS, CHECKPOINTS),
             bare=not spec.folder,
-            secrets=() if job.secrets is None else tuple(job.secrets.values.values()),
+            secrets=secrets,
             container=container,
             confinement=policy,
             piped_logs=spec.piped_logs,
@@ -196,7 +202,7 @@ class StartSpecs:
         if spec.sources:
             env |= _source_environment(spec.sources)
         if self._credential is not None:
-            env["P2P_TOKEN"] = self._credential(job.claim._replace(is_barred=bool(spec.confined_because)))
+            env[job_credentials.VARIABLE] = self._credential(job.claim._replace(is_barred=bool(spec.confined_because)))
         if self._tls_ca is not None:
             env["P2P_TLS_CA"] = str(self._tls_ca)
         if self._traces:

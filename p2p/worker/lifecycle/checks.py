@@ -50,7 +50,7 @@ def wrong_start(attempt: FinishedAttempt) -> Iterable[JobWarning]:
     warnings = hub_caches.explain(job, _last_output(job)) if hub_caches.may_hide_own_cache(job) else []
     if job.gpus:
         warnings += gpu_names.explain(job.spec, attempt.allocations.read_gpus(), _last_output(job))
-    if job.spec.piped_logs:
+    if job.spec.piped_logs or job.mask:
         warnings += repeats.about_pipes(job, _last_output(job))
     return warnings
 
