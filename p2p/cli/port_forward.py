@@ -1,4 +1,4 @@
-"""Forwards local connections to a port of a job."""
+"""Forwards the connections of this user and root to a port of a job."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from contextlib import suppress
 
 from coordination.http.endpoint import NETWORK_ERRORS, abort
 from coordination.http.link import LinkBroken, LinkRefused
+from coordination.http.local_accounts import why_not_served
 from coordination.http.ports import JobPort, PortLink
 from p2p.cli.client import CliClient
+from p2p.cli.output import terminal
 from p2p.system.errors import CliError, Usage
 
 HERE = "127.0.0.1"
@@ -29,11 +31,20 @@ def listen(port: int | None, preferred: int) -> socket.socket:
         return socket.create_server((HERE, 0))
 
 
+def accept(listener: socket.socket) -> socket.socket:
+    """The next connection of this user or root. Others are closed, because they would use this user's login."""
+    while True:
+        ours, _ = listener.accept()
+        if not (why := why_not_served(ours)):
+            return ours
+        ours.close()
+        terminal.err(f"p2pctl: {why}")
+
+
 def serve(client: CliClient, listener: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
     """Forward each connection to the job's current location, which `find` returns. Never returns."""
     while True:
-        ours, _ = listener.accept()
-        threading.Thread(target=carry, args=(client, ours, find, say), daemon=True).start()
+        threading.Thread(target=carry, args=(client, accept(listener), find, say), daemon=True).start()
 
 
 def carry(client: CliClient, ours: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:

@@ -11,7 +11,7 @@ from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.client import CliClient
 from p2p.cli.output.jobs import why_not_ready
-from p2p.cli.port_forward import has_hung_up, relay
+from p2p.cli.port_forward import accept, has_hung_up, relay
 from p2p.system.errors import CliError, CommandFailed
 
 FRESH_SECONDS = 1.0  # how long the service's record is reused
@@ -43,8 +43,7 @@ class ServiceForward:
         """Never returns."""
         threading.Thread(target=self._watch, daemon=True).start()
         while True:
-            ours, _ = listener.accept()
-            threading.Thread(target=self._carry, args=(ours,), daemon=True).start()
+            threading.Thread(target=self._carry, args=(accept(listener),), daemon=True).start()
 
     def _carry(self, ours: socket.socket) -> None:
         """Nothing is read from `ours` until the service has accepted, so a failed try loses no data."""
