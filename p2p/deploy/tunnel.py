@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from coordination.http.local_accounts import why_not_served
 from coordination.retries import QUICK
 from p2p.deploy.credentials import copy_missing
 from p2p.deploy.host import FleetHost
@@ -174,7 +175,11 @@ class SshTunnel:
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Owns the task itself, because `start_server` logs a traceback for each of its tasks that Ctrl-C cancels."""
-        spawn(self._clients, self._serve(reader, writer))
+        if why := why_not_served(writer.get_extra_info("socket")):
+            writer.close()
+            self._fleet.say("", why)
+        else:
+            spawn(self._clients, self._serve(reader, writer))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Copies one local connection in both directions. After an error the client sees its connection close."""
