@@ -25,6 +25,7 @@ from config import contexts, fleet_host, own_token
 from config.access import DEFAULT_PORT, SettingsError, read_token
 from config.contexts import ClusterContext
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
+from coordination.http import local_accounts
 from coordination.http.endpoint import Endpoint, exchange, time_limit, tls_context, trusting
 
 LOCAL_URL = f"http://127.0.0.1:{DEFAULT_PORT}"
@@ -59,7 +60,8 @@ class Target:
     `ca` is PEM text, a file or a node's own SSL context. `context` names the context that the URLs belong to, and
     `stored_token` is whether the token came from it. `guessed` is whether the scheme of the URLs is only a guess.
     `warn` reports an unencrypted token. It is None for a node, which knows the scheme of its peers and warns at its
-    start. `any_order` is whether the URLs are those of a login, among which the client chooses."""
+    start. `any_order` is whether the URLs are those of a login, among which the client chooses. `by_default` is whether
+    the user named no URL, so that the port may be another account's."""
 
     urls: tuple[str, ...]
     token: str | None = field(default=None, repr=False)
@@ -69,6 +71,7 @@ class Target:
     guessed: bool = False
     warn: Callable[[str], None] | None = _python_warning
     any_order: bool = field(default=False, compare=False)
+    by_default: bool = field(default=False, compare=False)
     _plain: set[Endpoint] = field(default_factory=set, compare=False, repr=False)  # nodes known not to use TLS
 
     @classmethod
@@ -76,7 +79,8 @@ class Target:
         """Exactly these nodes and this token, with the CA in ``P2P_TLS_CA``. No context is consulted."""
         if isinstance(urls, Target):
             return urls
-        return cls(split_urls(urls) or (LOCAL_URL,), token, Path(ca) if (ca := env.get("P2P_TLS_CA")) else None)
+        named, ca = split_urls(urls), env.get("P2P_TLS_CA")
+        return cls(named or (LOCAL_URL,), token, Path(ca) if ca else None, by_default=not named)
 
     @cached_property
     def nodes(self) -> tuple[Endpoint, ...]:
@@ -97,8 +101,10 @@ class Target:
     def connect(
         self, node: Endpoint, seconds: float, handshake_seconds: float = 0.0, sock: socket.socket | None = None
     ) -> http.client.HTTPConnection:
-        """Open a connection on which the token may be sent. Raises NETWORK_ERRORS or NeedsTls."""
+        """Open a connection on which the token may be sent. Raises NETWORK_ERRORS, NeedsTls or ForeignPort."""
         connection = node.connect(seconds, handshake_seconds, sock)
+        if self.by_default and node.tls is None:
+            local_accounts.check_server(connection, node.url)
         if node.tls is not None or not self.token or self.warn is None or node in self._plain:
             return connection
         try:

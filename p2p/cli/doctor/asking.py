@@ -17,6 +17,7 @@ from coordination.errors import CoordinationError, InvalidInput
 from coordination.http.connection import Connection, ConnectionPolicy
 from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange, reason
 from coordination.http.events import EventStream, StreamedEvent
+from coordination.http.local_accounts import ForeignPort
 from coordination.http.target import NeedsTls, Target
 from coordination.http.target import is_this_machine as is_local_host
 from coordination.links import FAR_SECONDS
@@ -86,6 +87,8 @@ class Asker:
             return NodeReply(ContactOutcome.NO_ROUTE, plain(error.detail))
         except NeedsTls:
             return NodeReply(ContactOutcome.TLS, SPEAKS_TLS)
+        except ForeignPort as error:
+            return NodeReply(ContactOutcome.NOT_A_NODE, error.detail)
         except NETWORK_ERRORS as error:
             return NodeReply(*_connection_failure(error, self.factor * CONNECT_SECONDS))
         try:
