@@ -14,7 +14,7 @@ scrape_configs:
     # scheme: https
     # tls_config: {ca_file: ca.pem}
     # With a cluster token, /metrics needs it. A separate file keeps it out of this one and out of process lists.
-    # A node without a token listens on loopback only; in that case remove these three lines.
+    # A node without a token serves only its own user, on loopback; in that case remove these three lines.
     authorization:
       type: Bearer
       credentials_file: cluster.token

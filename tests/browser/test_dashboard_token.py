@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Page, Request, expect
 
 from tests.browser.conftest import MARKUP, REFUSED, Watched, hide
-from tests.browser.test_dashboard_actions import answer, state_of
+from tests.browser.test_dashboard_actions import answer
 from tests.support.cli import begin
 from tests.support.nodes import NodeProcess
 
@@ -37,26 +37,20 @@ def kept(page: Page) -> list[str]:
     return [str(text) for text in page.evaluate(told)]
 
 
-def test_action_prompts_for_the_token_and_fails_without_the_right_one(watch: Watch, guarded: NodeProcess) -> None:
+def test_page_of_a_job_prompts_for_the_token_on_the_same_machine_too(watch: Watch, guarded: NodeProcess) -> None:
     job = guarded.submit(command=["sleep", "600"], requires={"cpus": 0.1})
     guarded.wait_for(job, "running")
     page = watch(guarded, f"#/jobs/{job}", allowed=REFUSED).page
     urls: list[str] = []
     page.on("request", lambda request: urls.append(request.url))
     dialog = page.get_by_role("dialog")
-    page.get_by_role("button", name="Cancel").click()
-    answer(page, "Cancel")
     expect(dialog).to_contain_text("This needs a token")
     expect(dialog).not_to_contain_text("not encrypted")
-    page.keyboard.press("Escape")
-    expect(page.locator(".toast.bad")).to_contain_text("Not done: this needs a token with the role member")
-
-    page.get_by_role("button", name="Cancel").click()
-    answer(page, "Cancel")
     answer(page, "Sign in", Token="not the right one")
     expect(dialog).to_contain_text("That token was rejected")
-    assert state_of(guarded, job) == "running"
     answer(page, "Sign in", Token=TOKEN)
+    page.get_by_role("button", name="Cancel").click()
+    answer(page, "Cancel")
     expect(page.locator(".badges")).to_have_text("cancelled")
     session, local, cookie, url = kept(page)
     assert TOKEN in session
@@ -67,17 +61,13 @@ def test_action_prompts_for_the_token_and_fails_without_the_right_one(watch: Wat
     assert TOKEN not in "".join(kept(page))
 
 
-def test_the_files_of_a_job_need_the_token_on_the_same_machine_too(watch: Watch, guarded: NodeProcess) -> None:
+def test_files_of_a_job_are_downloaded_with_the_token(watch: Watch, guarded: NodeProcess) -> None:
     job = guarded.submit(command=["sh", "-c", "printf weights > $P2P_OUTPUT_DIR/model.pt"])
     guarded.wait_for(job, "completed")
     page = watch(guarded, f"#/jobs/{job}", allowed=REFUSED).page
-    files = page.get_by_role("region", name="Files", exact=True)
-    expect(files).to_contain_text("requires a token")
-    expect(page.get_by_role("dialog")).to_have_count(0)  # opening the page does not prompt
-    files.get_by_role("button", name="Show files").click()
     answer(page, "Sign in", Token=TOKEN)
     with page.expect_download() as saved:
-        files.get_by_role("button", name="Download model.pt").click()
+        page.get_by_role("region", name="Files", exact=True).get_by_role("button", name="Download model.pt").click()
     assert saved.value.suggested_filename == "model.pt"
     assert Path(saved.value.path()).read_text() == "weights"
 
@@ -143,7 +133,6 @@ def test_member_starts_at_their_jobs_and_can_change_only_those(watch: Watch, gua
     watched = watch(guarded, "", allowed=REFUSED)
     page = watched.page
     main, dialog, cancel = page.locator("main"), page.get_by_role("dialog"), page.get_by_role("button", name="Cancel")
-    page.get_by_role("button", name="Sign in").click()
     answer(page, "Sign in", Token=token)
     expect(page.locator("#token")).to_have_text("ann · member")
     expect(page.locator("h1")).to_have_text("My trainings")

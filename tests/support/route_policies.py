@@ -16,6 +16,7 @@ from p2p.features.on_node import ROUTES
 
 TABLE = Path(__file__).with_suffix(".txt")
 ROLES = {f"{row[0]} {row[1]}": Permission[row[2]] for row in map(str.split, TABLE.read_text().splitlines())}
+TOKENLESS = {" ".join(row[:2]) for row in map(str.split, TABLE.read_text().splitlines()) if "tokenless=True" in row}
 INTERNAL = ("/enter/", "/peer/", "/ports/", "/trees")  # only nodes and p2pctl use these, so OpenAPI omits them
 # A value for each parameter with a pattern, by the start of the route.
 _VERBS = {"/pools": "pause", "/jobs": "cancel", "/nodes": "drain", "/daemons": "stop", "/schedules": "pause"}

@@ -36,14 +36,14 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
-from tests.support.route_policies import ROLES, harmless_request
+from tests.support.route_policies import ROLES, TOKENLESS, harmless_request
 from tests.support.sources.documents import Page
 
 TOKEN = "a-token-that-only-tests-have"
 
 
 class Team:
-    """`leader` serves reads from loopback without a token, and `worker` does not."""
+    """`leader` serves its status pages without a token, and `worker` does not."""
 
     def __init__(self, cluster: ClusterProcesses) -> None:
         self.authority = Authority(cluster.folder / "tls")
@@ -98,7 +98,7 @@ def test_every_route_with_every_role(team: Team) -> None:
 
     callers = [
         (team.leader, {"X-Forwarded-For": "203.0.113.7"}, OPEN, 401),  # from another machine
-        (team.leader, {}, VIEWER, 401),
+        (team.leader, {}, OPEN, 401),
         (team.worker, {}, OPEN, 401),
         *((team.leader, bearer(team.add(has.label, has.label)), has, 403) for has in (VIEWER, MEMBER, ADMIN)),
         (team.leader, bearer(TOKEN), NODE, None),
@@ -108,7 +108,7 @@ def test_every_route_with_every_role(team: Team) -> None:
         for route, needed in ROLES.items():
             status, text = try_route(connection, route, headers)
             assert "no such endpoint" not in text, route
-            if needed <= has:
+            if needed <= has or (node is team.leader and not headers and route in TOKENLESS):
                 assert status not in (401, 403), (route, has, text)
             else:
                 named = "cluster's token" if needed is NODE else f"role {needed.label}"
@@ -317,12 +317,12 @@ def test_only_the_owner_reads_the_unmasked_spec_of_a_job(team: Team) -> None:
     job = {"command": ["true"], "env": {"A": "1", "MY_KEY": "2"}, "requires": {"labels": {"zone": "none"}}}
     id = with_token(team.leader, tokens["olga"]).submit(**job)
 
-    def env(token: str | None, query: str = "?unmasked=1") -> list[str]:
+    def env(token: str, query: str = "?unmasked=1") -> list[str]:
         return list(with_token(team.leader, token).request("GET", f"/jobs/{id}/spec{query}")[1]["spec"]["env"].values())
 
     assert env(tokens["olga"]) == env(TOKEN) == ["1", "2"]
     assert env(tokens["olga"], "") == env(tokens["amy"]) == ["1", "***"]
-    assert env(tokens["milo"]) == env(None) == ["***", "***"]
+    assert env(tokens["milo"]) == ["***", "***"]
     team.p2pctl("rerun", id, "--env=A=3", token=tokens["milo"]).refused(REFUSED, "only the owner", "env.MY_KEY")
 
 

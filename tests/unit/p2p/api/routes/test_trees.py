@@ -222,7 +222,6 @@ async def test_files_need_the_token_on_loopback(tmp_path: Path, large: Scanned) 
         paths = (f"/trees/{root}", f"/trees/{root}/files/a", "/jobs/j/files", "/jobs/j/files/logs", "/jobs/j%2Fk/files")
         for path in (*paths, "/%74rees/x"):
             assert (await only.a.ask("GET", path)).status == 401, path
-        assert (await only.a.ask("GET", "/jobs/j/logs")).status != 401
         assert (await only.a.ask("GET", f"/trees/{root}", headers={"Authorization": f"Bearer {TOKEN}"})).status == 200
 
 

@@ -169,7 +169,7 @@ async def test_validation_errors_of_the_leader_are_passed_back(led: Boxes) -> No
     "target",
     [
         "x:@{evil}/jobs",
-        "http://{evil}/jobs",
+        "http://{evil}/work_queue/stuck",
         "//{evil}/jobs",
         "@{evil}/jobs",
         "/\\{evil}/jobs",

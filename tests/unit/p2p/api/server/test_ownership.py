@@ -127,7 +127,7 @@ async def test_environment_values_are_hidden_from_other_users(team: Team, query:
         assert shown == {"cluster": True, "ann": True, "ada": True, "bob": False, "vic": False}, path
 
 
-async def test_no_read_without_a_token_shows_or_matches_an_environment_value(team: Team) -> None:
+async def test_no_read_of_a_viewer_shows_or_matches_an_environment_value(team: Team) -> None:
     job = {"command": ["psql", "pg://app:private@db"], "env": {"DSN": "private"}}
     batch = {"script": "#!/bin/sh\n", "environment": {"DSN": "private"}}
     ids = [await team.submit(who, **job) for who in ("ann", "cluster")]  # the second has no owner
@@ -136,7 +136,7 @@ async def test_no_read_without_a_token_shows_or_matches_an_environment_value(tea
     of_jobs = [f"/jobs/{id}{part}" for id in (*ids, array, f"{array}.5000") for part in ("", "/spec", "/graph")]
     lists = ["/jobs?limit=3", "/job_list", "/schedules", "/schedules/nightly", f"/results?jobs={ids[0]}"]
     for path in (*of_jobs, *lists, f"/jobs/{ids[0]}/spec?unmasked=1"):
-        shown = await team.nodes.b.ask("GET", path, headers={"P2P-User": "ann", "Accept-Encoding": "identity"})
+        shown = await team.ask("vic", "GET", path, P2P_User="ann")
         assert (shown.status, "private" in json.dumps(shown.body)) == (200, False), path
     assert (await team.do("vic", "GET", "/jobs?q=private"))["jobs"] == []
 
