@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from typing import Any
 
+from config.secret_names import CREDENTIALS
 from coordination.jobs.features import CLOSED_HOST, CONFINE, TAKES_MEMBERS, TAKES_UNTRUSTED_CODE, TRUSTED
 from coordination.jobs.lane import OF_MEMBER, UNTRUSTED_CODE, lane_key, secrets_of, untrusted_code_of
 from coordination.scheduling.secret_releases import Recipient, all_of_owner, covers, path_of
@@ -74,9 +75,11 @@ class Trust:
         return frozenset(needs)
 
     def _of_secret(self, user: str, name: str) -> str:
-        """A job gets its user's secret of a name, or else the shared one."""
+        """A job gets its user's secret of a name, or else the shared one. The credentials in a job that the cluster
+        submits count as shared, because its user cannot release them."""
         own, shared = path_of(user, name), path_of(None, name)
-        path = shared if own not in self.secrets and shared in self.secrets else own
+        is_of_cluster = name == CREDENTIALS and (user == "populator" or user.startswith(("loop ", "schedule ")))
+        path = shared if is_of_cluster or (own not in self.secrets and shared in self.secrets) else own
         if self.secrets.get(path):
             return TRUSTED
         for released in (path, all_of_owner(path)):

@@ -119,6 +119,18 @@ def test_job_with_a_secret_waits_until_the_printed_command_releases_it(own, gues
     assert "released" not in said("jobs", "secrets").out
 
 
+@pytest.mark.parametrize(("user", "option"), [("ann", ""), ("populator", "--shared ")])
+def test_job_with_a_credential_waits_until_the_printed_command_releases_it(own, guest, user, option):
+    body = {"command": ["sh", "-c", "echo ${#HF_TOKEN}"], "env": {"HF_TOKEN": "made-up-secret"}, "user": user}
+    submitted = own.request("POST", "/jobs", body)[1]
+    assert f"`p2pctl jobs secrets release {option}--node guest`" in str(submitted["warnings"])
+    for verb in ("release", "withdraw"):
+        words = f"jobs secrets {verb} {option}--node guest".split()
+        assert inside.p2pctl(*words, P2P_USER="ann", **client_of(own)).code == cli.DONE
+        assert own.wait_for(submitted["id"], "completed", "failed")["worker"] == "guest"
+    assert wait_until(lambda: log_of(own, submitted["id"])) == "14"
+
+
 def test_node_has_no_address_vote_or_start_command_whatever_its_settings(own, guest):
     shown = wait_until(lambda: (found := row(own, "guest"))["resources"] and found)
     assert (shown["address"], shown["role"]) == (None, "worker")
