@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import starmap
 
 from config import json_text, secret_names
+from config.credentials import is_in_variable
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs import sealing
 from coordination.jobs.features import NODE
 from coordination.jobs.lane import secrets_of, with_features, with_secrets
+from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.leader.core import LeaderCore
 from coordination.leader.credential_store import Sealer
@@ -42,9 +45,8 @@ async def unsealed(leader: LeaderCore, id: str) -> dict[str, str]:
 
 
 def _may_have_credentials(job: NewJob) -> bool:
-    """Saves parsing the specs of most jobs."""
-    spec = job.spec
-    return b"://" in spec or b'"env' in spec or b".sealed" in spec
+    """Saves searching the fields of most jobs."""
+    return b'"env' in job.spec or b"://" in job.spec or b".sealed" in job.spec
 
 
 def _has_credentials(job: NewJob) -> bool:
@@ -52,6 +54,8 @@ def _has_credentials(job: NewJob) -> bool:
     if not _may_have_credentials(job):
         return False
     spec = json_text.read(job.spec)
+    if not (b"://" in job.spec or b".sealed" in job.spec or "env_files" in spec or "slurm" in spec):
+        return any(starmap(is_in_variable, spec.get("env", {}).items()))  # a large batch often has plain variables
     return sealing.has_clear_credentials(spec) or (b".sealed" in job.spec and bool(sealing.sealed_values(spec)))
 
 
@@ -68,5 +72,9 @@ def _sealed(job: NewJob, sealer: Sealer) -> NewJob:
     encoded = specs.changed(job.spec, changes)
     if len(encoded) > 2 * MAX_JOB_BYTES:
         raise InvalidInput("", f"a job is too large once its credentials are encrypted: {len(encoded):,} bytes")
-    lane = with_secrets(with_features(job.requires, {NODE}), {*secrets_of(job.requires), secret_names.CREDENTIALS})
-    return job._replace(spec=encoded, requires=lane)
+    return job._replace(spec=encoded, requires=_with_credentials(job.requires))
+
+
+@lane_cache
+def _with_credentials(lane: str) -> str:
+    return with_secrets(with_features(lane, {NODE}), {*secrets_of(lane), secret_names.CREDENTIALS})
