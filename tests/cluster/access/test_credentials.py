@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -30,7 +31,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 def assert_stored_nowhere(pair: Pair) -> None:
     """Only the directory of a job has its ``.env`` file."""
-    assert [path for path in pair.files_with_value() if path.resolve().parts[-2:] != ("work", ".env")] == []
+    paths = (path.resolve() for path in pair.files_with_value())
+    assert [path for path in paths if path.name != ".env" or "work" not in path.parts[-3:]] == []
 
 
 @pytest.fixture
@@ -94,6 +96,18 @@ def test_dotenv_reaches_the_job_and_its_setup_but_no_other_member(pair: Pair, tm
     assert said.code == 0 and ".env is private" in said.err and not (tmp_path / "copy/.env").exists()
     p2pctl("rerun", job["id"], via=pair.leader, P2P_TOKEN=token).refused(1, "only the owner", "env_files..env")
     assert pair.p2pctl("cluster", "backup", pair.folder / "later").code == 0
+    assert_stored_nowhere(pair)
+
+
+@pytest.mark.parametrize("output", ["conf", "."])
+def test_dotenv_in_an_output_is_in_no_snapshot_and_survives_a_restore(pair: Pair, tmp_path: Path, output: str) -> None:
+    (tmp_path / "conf").mkdir()
+    (tmp_path / "conf/.env").write_bytes(DOTENV)
+    script = "test -e conf/saved || { echo 1 > conf/saved; exit 1; }; sha256sum < conf/.env"
+    job = {"command": ["sh", "-c", script], "working_dir": ".", "outputs": [output], "retry_backoff_seconds": 0}
+    (tmp_path / "job.yaml").write_text(json.dumps(job))
+    said = pair.p2pctl("submit", "--wait", "--file", "job.yaml", cwd=tmp_path)
+    assert (said.code, said.out) == (0, digest(DOTENV)), said.err
     assert_stored_nowhere(pair)
 
 
