@@ -19,7 +19,7 @@ log_dir: logs
 # resources: config/resources.yaml   # overrides detection: cpus, memory_mb, disk_mb, only_gpus, gpus, fixture, labels
 worker: true
 # auth_token_file: /etc/p2p/token    # mode 0600, random, at least 32 characters; it implies TLS
-local_reads: true                 # false: a GET from this machine needs a token too
+local_reads: true                 # false: the node's own user needs a token for the status pages too
 plain_http_networks: []           # such as [172.17.0.0/16]: their clients may send a token without TLS
 # tls_cert: /etc/p2p/node.pem       # for your own CA instead of the token's: all three or none (docs/operating/tls.md)
 # tls_key: /etc/p2p/node.key        # mode 0600

@@ -492,7 +492,7 @@ class Settings(Section):
     worker: bool = Field(True, description="whether this node runs jobs")
     auth_token: SecretStr | None = Field(None, repr=False)
     auth_token_file: OwnPath | None = Field(None, description="file that contains the cluster token, with mode 600")
-    local_reads: bool = Field(True, description="whether GETs from loopback may read jobs and logs without a token")
+    local_reads: bool = Field(True, description="whether the node's user and root need no token for status pages")
     plain_http_networks: tuple[IPvAnyNetwork, ...] = Field(
         (), description="networks, such as 172.17.0.0/16, whose clients may send a token in plain HTTP; nodes never do"
     )

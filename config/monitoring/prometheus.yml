@@ -11,7 +11,7 @@ scrape_configs:
   - job_name: p2p            # the rules query up{job="p2p"}
     metrics_path: /metrics
     # Copy a node's ca.pem here. A separate file keeps the token out of this one and out of process lists.
-    # A node without a token listens on loopback only; in that case remove these five lines.
+    # A node without a token serves only its own user, on loopback; in that case remove these five lines.
     scheme: https
     tls_config: {ca_file: ca.pem}
     authorization:

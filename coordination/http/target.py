@@ -23,7 +23,7 @@ from config import contexts, fleet_host, own_token
 from config.access import DEFAULT_PORT, SettingsError, is_cluster_token, read_token
 from config.contexts import ClusterContext
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
-from coordination.http import authority
+from coordination.http import authority, local_accounts
 from coordination.http.endpoint import TOKEN_CA, Endpoint, tls_context, trusting
 
 LOCAL_URL = f"http://127.0.0.1:{DEFAULT_PORT}"
@@ -47,7 +47,8 @@ class Target:
 
     `ca` is PEM text, a file or a node's own SSL context. Without one, a cluster token implies its own
     (`token_authority`). `context` names the context that the URLs belong to, and `stored_token` is whether the token
-    came from it. `any_order` is whether the URLs are those of a login, among which the client chooses."""
+    came from it. `any_order` is whether the URLs are those of a login, among which the client chooses. `by_default` is
+    whether the user named no URL, so that the port may be another account's."""
 
     urls: tuple[str, ...]
     token: str | None = field(default=None, repr=False)
@@ -55,13 +56,15 @@ class Target:
     context: str | None = None
     stored_token: bool = False
     any_order: bool = field(default=False, compare=False)
+    by_default: bool = field(default=False, compare=False)
 
     @classmethod
     def of(cls, urls: Urls | Target, token: str | None = None, env: Mapping[str, str] = os.environ) -> Target:
         """Exactly these nodes and this token, with the CA in ``P2P_TLS_CA``. No context is consulted."""
         if isinstance(urls, Target):
             return urls
-        return cls(split_urls(urls) or (LOCAL_URL,), token, Path(ca) if (ca := env.get("P2P_TLS_CA")) else None)
+        named, ca = split_urls(urls), env.get("P2P_TLS_CA")
+        return cls(named or (LOCAL_URL,), token, Path(ca) if ca else None, by_default=not named)
 
     @cached_property
     def nodes(self) -> tuple[Endpoint, ...]:
@@ -80,7 +83,7 @@ class Target:
     def connect(
         self, node: Endpoint, seconds: float, handshake_seconds: float = 0.0, sock: socket.socket | None = None
     ) -> http.client.HTTPConnection:
-        """Open a connection on which the token may be sent. Raises NETWORK_ERRORS or NeedsTls."""
+        """Open a connection on which the token may be sent. Raises NETWORK_ERRORS, NeedsTls or ForeignPort."""
         try:
             connection = node.connect(seconds, handshake_seconds, sock)
         except ssl.SSLCertVerificationError as error:
@@ -90,6 +93,8 @@ class Target:
         try:
             if node.tls is not None:
                 self._follow_rotation(connection)
+            elif self.by_default:
+                local_accounts.check_server(connection, node.url)
             elif self.token and not is_this_machine(connection.sock.getpeername()[0]):
                 raise NeedsTls(
                     400,

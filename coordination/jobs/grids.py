@@ -15,6 +15,7 @@ from decimal import ROUND_HALF_EVEN, Context, Decimal
 from hashlib import sha256
 from typing import Any
 
+from config.credentials import without_sealed
 from config.urls import without_passwords
 from coordination.jobs.values.grid_syntax import Axes, Range, Rows, parse_range
 from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
@@ -22,7 +23,7 @@ from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
 KEYS = ("grid", "samples", "seed")  # in the spec of an array, but not in those of its members
 MAX_NAME_CHARS = 200
 DIGITS = 4  # significant digits of a drawn number; a narrow range gets more
-_FIELD = re.compile(r"\{([A-Za-z_][A-Za-z0-9_.-]*)\}")
+FIELD = re.compile(r"\{([A-Za-z_][A-Za-z0-9_.-]*)\}")
 _EXACT = Context(prec=28, rounding=ROUND_HALF_EVEN)
 
 
@@ -123,6 +124,7 @@ def member_name(name: str | None, row: Mapping[str, str], labels: Container[str]
         text = fill(name, shown)
     else:
         text = " ".join([*filter(None, [name]), *(f"{key}={value}" for key, value in shown.items())])
+    text = without_sealed(text)
     text = text if len(text) <= MAX_NAME_CHARS else f"{text[: MAX_NAME_CHARS - 1]}…"
     return re.sub(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]", " ", text)
 
@@ -138,7 +140,7 @@ def name_to_come(array: Mapping[str, Any], index: int) -> str | None:
 
 def fill(text: str, values: Mapping[str, str]) -> str:
     """Replaces ``{name}`` for these names. Other braces stay as they are."""
-    return _FIELD.sub(lambda match: values.get(match[1], match[0]), text) if "{" in text else text
+    return FIELD.sub(lambda match: values.get(match[1], match[0]), text) if "{" in text else text
 
 
 def names_in(text: str) -> set[str]:
@@ -147,7 +149,7 @@ def names_in(text: str) -> set[str]:
 
 def placeholders_in(text: str) -> list[str]:
     """The name in each placeholder, in order."""
-    return _FIELD.findall(text)
+    return FIELD.findall(text)
 
 
 def param_text(value: str | bool | int | float) -> str:

@@ -21,6 +21,7 @@ from coordination.jobs.field_types import (
     TIME_SCHEMA,
     Argument,
     DependencyPattern,
+    EnvFile,
     ExitCodes,
     GridField,
     InputName,
@@ -48,6 +49,7 @@ from coordination.jobs.field_types import (
     printable,
     secrets_by_variable,
     short_path_lists,
+    small_env_files,
     unix_seconds,
 )
 from coordination.jobs.limits import ENV_NAME, MAX_STDIN_CHARS
@@ -95,6 +97,7 @@ class DeclaredFields(StrictModel, defer_build=True):
             in_array=True,
             is_keyword=False,
             is_plain=True,
+            is_sealed=True,
         )
     )
     params: dict[ShortWord, Scalar] = job_field(
@@ -106,6 +109,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         is_keyword=False,
         is_plain=True,
+        is_sealed=True,
     )
     requires: Requires | None = job_field(
         "resources that the job needs on each node",
@@ -206,7 +210,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         is_plain=True,
     )
     env: dict[str, Argument] = job_field(
-        "environment variables",
+        "environment variables; a value that looks like a credential is stored encrypted",
         dict,
         max_length=200,
         json_schema_extra={"propertyNames": {"pattern": ENV_NAME.pattern}},
@@ -214,8 +218,9 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="it has no variable that the node sets itself",
         in_array=True,
         in_shell=True,
-        about_job="environment variables; values that look like secrets by their name are shown as ***",
+        about_job="environment variables; values that look like credentials are shown as ***",
         is_plain=True,
+        is_sealed=True,
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
         "names of secrets (`p2pctl jobs secrets`), by the environment variable that gets the value; "
@@ -230,7 +235,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_kind=InKind.PROGRAM,
     )
     trusted_only: bool = job_field(
-        "whether the job is kept off untrusted nodes, such as rented machines, as it is by a trusted-only secret",
+        "whether the job is kept off untrusted nodes, such as rented machines, even if it has no secrets",
         False,
         in_shell=True,
         in_kind=InKind.SETTING,
@@ -353,6 +358,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_job=_SETUP,
         about_array=_SETUP,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     setup_depends: Annotated[list[DependencyPattern], BeforeValidator(one_or_many)] = job_field(
         "the files, directories and inputs that `setup` may read, as paths or patterns; by default the node finds out",
@@ -395,6 +401,21 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_claim="paths that were left out of `working_dir`, by rule",
         is_plain=True,
     )
+    env_files: Annotated[dict[InputPath, EnvFile], AfterValidator(small_env_files)] = job_field(
+        "the contents of `.env` files in base64, by their paths in `working_dir`; they are stored encrypted, and are "
+        "in no output; `p2pctl` and `Client` set it",
+        dict,
+        max_length=secret_names.MAX_ENV_FILES,
+        is_new=True,
+        checked=f"there is a `working_dir`; each is valid base64; they have at most "
+        f"{secret_names.MAX_ENV_FILES_BYTES >> 10} KiB in all",
+        needs=("working_dir", "describes a working_dir, and there is none"),
+        in_shell=True,
+        is_keyword=False,
+        about_job="the `.env` files of its working directory, by path; their contents are shown as ***",
+        about_claim="the `.env` files to create in `working_dir`: sealed contents by path",
+        is_sealed=True,
+    )
     project: Root | None = job_field(
         "the root of an uploaded manifest with the modification times of `working_dir`; the output `.` then covers "
         "all of that directory, and results report times and deletions; `p2pctl` and `Client` set it",
@@ -436,6 +457,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         in_shell=True,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
     __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
@@ -495,6 +517,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "its arguments",
         in_array=True,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     restore: Literal["all", "own"] = job_field(
         "the files that each node of a gang gets before a retry; all: those of all nodes; own: only those that its "
@@ -521,12 +544,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=FieldRoute.WORKER_ALWAYS,
         is_keyword=False,
         in_kind=InKind.PROGRAM,
+        is_sealed=True,
     )
     slurm: SlurmBatch | None = job_field(
         "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl slurm sbatch` sets it",
         checked="its environment has no variable that the node sets itself",
         in_array=True,
         is_keyword=False,
+        is_sealed=True,
     )
     folder: bool = job_field(
         "false is for large numbers of short commands: the job gets no folder, its output is discarded, and without "
@@ -572,6 +597,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=FieldRoute.QUEUE,
         checked="it has 1 to 100,000 runs and no duplicates; each name is used as `{name}` and is not in `params`; "
         "there is no `array`",
+        is_sealed=True,
     )
     samples: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "number of runs to draw at random from `grid`",

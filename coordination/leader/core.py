@@ -18,6 +18,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.images import TagQuery, TagStatus
 from coordination.leader import job_secrets
+from coordination.leader.credential_store import CredentialStore, Sealer
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
 from coordination.leader.proposals import LeaderJournal, Proposals, after_events, entry_slices
@@ -29,6 +30,7 @@ from coordination.queue.parts import is_blind
 from coordination.queue.state_machine import QueueState
 from coordination.queue.versions.keeping import Trimmed
 from coordination.reads.reader import QueueReader
+from coordination.scheduling.fit import PlannedNode
 
 T = TypeVar("T")
 
@@ -47,6 +49,9 @@ class NodeSupply(Protocol):
 
     @property
     def may_add_nodes(self) -> bool: ...
+
+    def possible_nodes(self) -> list[PlannedNode]:
+        """What each kind of new node is expected to offer."""
 
     def explain(self, reason: Finding, record: JobRecord) -> Finding:
         """Extends the `reason` why a job is pending, which considers only the present nodes."""
@@ -67,6 +72,9 @@ class LeaderHooks:
     )
     check_tag: list[Callable[[str, TagQuery], Awaitable[TagStatus]]] = field(default_factory=list)  # asks a node
     node_supplies: list[NodeSupply] = field(default_factory=list)
+
+    def possible_nodes(self) -> list[PlannedNode]:
+        return [node for supply in self.node_supplies for node in supply.possible_nodes()]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -91,6 +99,7 @@ class LeaderCore:
     pool_nodes: Callable[[], Mapping[str, float]] = dict  # each with the seconds since it has gone, or 0
     untrusted_nodes: Callable[[], Mapping[str, Mapping[str, Any]]] = dict  # each with its access record
     secrets: Callable[[], job_secrets.SecretStore] = job_secrets.NoSecrets  # the store is created after the dispatcher
+    credentials: Callable[[], CredentialStore | None] = lambda: None  # likewise
 
     leases: LeaseTable = field(init=False)
     rounds: PlacementRounds = field(init=False)
@@ -105,6 +114,16 @@ class LeaderCore:
         self.took_over_ms = 0  # the queue's time when the term began
         self._began_at = self.clock.mono_ms()
         self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # cache of `ask_again`: (entry index, result)
+
+    async def sealer(self) -> Sealer | None:
+        """None for a dispatcher that is not part of a node, and while a voter runs 0.6.0, which cannot unseal."""
+        store = self.credentials()
+        return await store.sealer() if store is not None and self.voters().are_upgraded else None
+
+    async def unseal(self, user: str | None, sealed: Collection[str]) -> dict[str, str]:
+        """See `CredentialStore.unseal`."""
+        store = self.credentials()
+        return await store.unseal(user, sealed) if sealed and store is not None else {}
 
     def check_leads(self) -> None:
         """Raises Refused (503) unless this node leads and `begin_term` is done."""

@@ -19,6 +19,7 @@ from coordination.scheduling import quotas
 from coordination.scheduling.planner import PlanPolicy
 from p2p.access import confinement, untrusted
 from p2p.access.records import AccessRecords
+from p2p.access.sealed_values import SealedValues
 from p2p.access.secret_keys import DataKeys
 from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
@@ -66,7 +67,9 @@ async def open_queue(node: NodeParts) -> None:
         lambda: node.dispatcher.placement.set_quotas(node.access.copy.version, node.access.all(quotas.KIND))
     )
     await asyncio.to_thread(node.access.load)
-    node.secrets = Secrets(node.access, DataKeys(node.token))
+    keys = DataKeys(node.token)
+    node.secrets = Secrets(node.access, keys)
+    node.sealed_values = SealedValues(node.access, node.dispatcher, keys)
     node.leadership_change = LeadershipChange(
         node.driver,
         node.dispatcher,
@@ -74,7 +77,7 @@ async def open_queue(node: NodeParts) -> None:
         node.alerts,
         node.notifier,
         node.clock.now_ms,
-        before_leading=partial(_finish_founding, node),
+        before_leading=partial(_journal_defaults, node),
     )
 
 
@@ -88,10 +91,10 @@ async def join_cluster(node: NodeParts) -> None:
         await node.leadership_change.wait_for_first(node.cluster.is_sole_voter, node.shutdown)
 
 
-async def _finish_founding(node: NodeParts) -> None:
-    """Journals the defaults of a cluster that this node has just founded. It is still the only voter."""
+async def _journal_defaults(node: NodeParts) -> None:
+    """For a cluster that this node has just founded, or that an earlier release has left without them."""
+    await confinement.turn_on_if_unset(node.access, node.dispatcher)
     if node.cluster.founding.is_unfinished(node.cluster.cluster):
-        await confinement.turn_on_if_unset(node.access, node.dispatcher)
         await asyncio.to_thread(node.cluster.founding.finish)
 
 
@@ -203,6 +206,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
         voters=lambda: voters_of(node.cluster),
         secrets=lambda: node.secrets,
+        credentials=lambda: node.sealed_values,
         on_trouble=lambda name, why: node.leadership_change.on_cordoned(name, why),  # noqa: PLW0108 - it is created later
     )
 

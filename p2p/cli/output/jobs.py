@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
+from config.secret_names import CREDENTIALS_VARIABLE
 from coordination.causes import RETRY, broken_dependency_in, not_counted
 from coordination.findings import pending, received
 from coordination.jobs import outcome, provenance
@@ -132,6 +133,8 @@ def next_step(record: AnyRecord) -> str:
     """What the user can do about a job that does not proceed, or to learn more. May be empty."""
     id = shown_id(record)
     if fits_nowhere(record):
+        if received.why_pending(record).lacks & pending.HAVE_REMEDY:
+            return ""  # its reason names the command
         return f"add a node that fits, or request less: p2pctl cancel {id}, then p2pctl rerun {id} with other options"
     if record["state"] == "cancelled" and (source := broken_dependency_in(record.get("reason") or "")):
         return f"look at that step with p2pctl why {source}; a retry of the failed step requeues this one too"
@@ -311,7 +314,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("params", _named(record.get("params"))),
         ("grid", grid_of(record)),
         ("env", _named(record.get("env"))),
-        ("secrets", " ".join(to if to == name else f"{to}={name}" for to, name in record.get("secrets", {}).items())),
+        ("secrets", _secrets(record.get("secrets", {}))),
         ("trusted only", "yes" if record.get("trusted_only") else None),
         ("confined", "yes" if record.get("unconfined_on") == [] else None),
         ("cwd", record.get("cwd")),
@@ -551,3 +554,9 @@ def _named(values: dict[str, Any] | None) -> str:
 
 def _when(at: float | None, now: float) -> str | None:
     return f"{clock(at)} ({age(now - at)})" if at else None
+
+
+def _secrets(secrets: Mapping[str, str]) -> str:
+    """The entry that stands for the job's credentials sets no variable."""
+    words = (name if to in (name, CREDENTIALS_VARIABLE) else f"{to}={name}" for to, name in secrets.items())
+    return " ".join(words)

@@ -30,6 +30,7 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker import side_process
+from p2p.worker.agent.inputs import env_files
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
 from p2p.worker.reports.small_files import last_bytes, opened, write_new
@@ -115,6 +116,7 @@ class Build:
         self._scratch.make_folder()
         act = self.job.act
         act(fill, self._project.tree, self._work, self._files.store.copy_object)
+        act(env_files.write, self._work, self.job.spec.env_files)
         before = dict(act(capture.stamps, self._work))
         base()
         if inputs is not None:

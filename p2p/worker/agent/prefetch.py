@@ -26,7 +26,7 @@ from p2p.filestore.storing.store import Missing
 from p2p.system.tasks import cancel_all, run_periodically, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
-from p2p.worker.agent import spare_models
+from p2p.worker.agent import spare_models, unsealing
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.input_times import TimesReader
@@ -178,7 +178,8 @@ class Prefetcher(AttemptHook):
                 await self._withdraw(job_id)
 
     def _new(self, hint: Hint) -> Prefetch:
-        job = self._allocations.local_job(hint.job["id"], hint.job["attempt"], ClaimedSpec(hint.job))
+        spec = ClaimedSpec(unsealing.without_sealed(hint.job))
+        job = self._allocations.local_job(hint.job["id"], hint.job["attempt"], spec)
         return Prefetch(self._files, self._space, hint, job)
 
     async def _withdraw(self, job_id: str) -> None:

@@ -35,7 +35,7 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.times import Times
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker.agent.inputs import copies, input_times, mounted_times, source_trees, windows
+from p2p.worker.agent.inputs import copies, env_files, input_times, mounted_times, source_trees, windows
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
@@ -193,8 +193,10 @@ class WorkFolders:
             with acting(job.user):
                 work.mkdir()
             return
-        with store.using(root) as tree, placing(job, ""):
+        with store.using(root) as tree, placing(job, "", PathBlocked):
             job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
+            if job.spec.env_files:
+                job.act(env_files.write, work, job.spec.env_files)
             self._set_times(job)
             if job.spec.project and (job.folder / uploaded_project.FILE).exists():
                 job.act(volume.check_upload, job, tree)
