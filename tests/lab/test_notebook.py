@@ -25,6 +25,7 @@ from tests.support.platforms.programs import needs
 PROJECT = '[project]\nname = "study"\nversion = "1"\ndependencies = ["idna==2.10"]\n'
 CELL = (
     "import idna, os, socket; open('result.txt', 'w').write('saved'); "
+    "assert get_ipython().kernel.parent.transport == 'ipc'; "  # other accounts could read a kernel's TCP ports
     "print(socket.gethostname(), idna.__version__, bool(os.environ['CUDA_VISIBLE_DEVICES']), 6 * 7)"
 )
 KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python 3", "language": "python"}}

@@ -1,6 +1,7 @@
 """Runs JupyterLab on the loopback interface, and reports work in it as input to the job.
 
-The token is created here and kept in a private file. It is in no command line, record or log.
+The token is created here and kept in a private file. It is in no command line, record or log. Kernels listen on
+Unix sockets in the same private folder, because any local account could read their output from a TCP port.
 
 If the job's Python lacks JupyterLab, it is installed into a directory of its own. The server imports from there first
 and a kernel last, so the project's environment stays unchanged and its versions win in a notebook.
@@ -39,6 +40,7 @@ c.IdentityProvider.token = c.ServerApp.token = {token!r}
 c.ServerApp.ip, c.ServerApp.port, c.ServerApp.base_url = {host!r}, {port}, "/"
 c.ServerApp.allow_root, c.ServerApp.open_browser, c.LabApp.open_browser = True, False, False
 c.ServerApp.log_level = "WARN"
+c.KernelManager.transport = "ipc"
 c.FileContentsManager.post_save_hook = lambda os=os, **_: os.utime({input_file!r})
 """
 _HAS_JUPYTER = "import importlib.util as u, sys; sys.exit(not (u.find_spec('jupyterlab') and u.find_spec('ipykernel')))"
@@ -61,8 +63,12 @@ async def run() -> int:
     """Returns the server's exit code."""
     folder, token = _folder(), secrets.token_hex(24)
     folder.mkdir(mode=0o700, exist_ok=True)
-    env = initial_environment() | {"JUPYTER_RUNTIME_DIR": str(folder / "runtime")}
+    (folder / "runtime").mkdir(mode=0o700, exist_ok=True)
+    # The paths of sockets must be short, and those of jobs are not.
+    link = Path(os.environ.get("P2P_TMP_DIR", "/tmp"), f"p2p-nb-{secrets.token_hex(4)}")  # noqa: S108
+    env = initial_environment() | {"JUPYTER_RUNTIME_DIR": str(link)}
     try:
+        await in_thread(link.symlink_to, folder / "runtime")
         command = await in_thread(_server_command, folder, env)
         if entry.stopping.is_set():
             return 1
@@ -73,6 +79,7 @@ async def run() -> int:
         sys.stderr.write(f"p2p-interactive: {error}\n")
         return 1
     finally:
+        await in_thread(link.unlink, True)
         await in_thread(shutil.rmtree, folder, True)
 
 
