@@ -7,5 +7,5 @@ is signalled first. The guardian outlives it briefly. If a member fails, the que
 
 The engine runs in the driver's Python (`driver`), and `driver_paths` makes the driver's paths work on other hosts. The
 members authenticate each other with `credentials`. This package runs in the node's Python and uses only the standard
-library, `cryptography` and `p2p.system`.
+library, `cryptography`, `psutil` and `p2p.system`.
 """

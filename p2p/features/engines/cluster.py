@@ -12,6 +12,7 @@ class ClusterEngine(Protocol):
     title: str  # display name
     module: str  # the module that the driver's Python must have
     package: str  # the package that provides it
+    oldest: tuple[int, ...]  # its first release that can authenticate, or empty for any
 
     def environment(self, welcome: dict[str, Any]) -> dict[str, str]:
         """The environment of the engine's processes. `welcome` is empty for the head."""

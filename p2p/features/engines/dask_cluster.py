@@ -31,6 +31,7 @@ with Client(sys.argv[1], timeout=60) as client:
 
 class DaskCluster:
     title, module, package = "Dask", "distributed", "dask[distributed]"
+    oldest: tuple[int, ...] = ()
 
     def __init__(self, member: EngineMember, driver: DriverCommand) -> None:
         self._member, self._python, self._modules = member, driver.python, driver.module_path
@@ -88,5 +89,5 @@ class DaskCluster:
         """Writes the certificate if necessary, and returns the variables that name it. They omit
         ``require-encryption``, which would also apply to a `LocalCluster` that the driver starts."""
         if not self._pem.exists():
-            credentials.write_pem(self._pem, self._member.key, "dask")
+            credentials.write_private(self._pem, credentials.pem(self._member.key, "dask"))
         return {f"DASK_DISTRIBUTED__COMM__TLS__{name}": str(self._pem) for name in _TLS_SETTINGS}

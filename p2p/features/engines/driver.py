@@ -15,6 +15,14 @@ from p2p.system.exit_codes import NOT_FOUND, as_shell
 _PYTHON = re.compile(r"(p2p-)?python[0-9.]*")
 _SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: inline script dependencies
 _OPTION_WITH_VALUE = re.compile(r"^ +(?:(-\w), )?(--[\w-]+) <", re.MULTILINE)  # as in "  -p, --python <PYTHON>"
+_SEARCH = """
+import importlib.util, re, sys
+if importlib.util.find_spec({module!r}) is None:
+    sys.exit(3)
+if {oldest}:
+    from importlib.metadata import version
+    sys.exit(4 if tuple(map(int, re.findall("[0-9]+", version({module!r})))) < {oldest} else 0)
+"""
 
 
 class DriverCommand(NamedTuple):
@@ -75,10 +83,10 @@ def _needs_of(script: str) -> list[str]:
     return ["--no-project", "--with-requirements", script] if says else []
 
 
-def lacks(python: Sequence[str], module: str, package: str) -> tuple[int, str] | None:
+def lacks(python: Sequence[str], module: str, package: str, oldest: tuple[int, ...] = ()) -> tuple[int, str] | None:
     """An exit code and a message if this Python or the module is missing, else None. The form of the message makes the
-    queue try other nodes."""
-    search = f"import importlib.util as u, sys; sys.exit(3 if u.find_spec({module!r}) is None else 0)"
+    queue try other nodes. `oldest` is the module's first release that can authenticate its connections."""
+    search = _SEARCH.format(module=module, oldest=oldest)
     named = shlex.join(python)
     try:
         code = subprocess.run([*python, "-c", search], stdin=subprocess.DEVNULL, check=False).returncode
@@ -86,6 +94,12 @@ def lacks(python: Sequence[str], module: str, package: str) -> tuple[int, str] |
         return NOT_FOUND, f"p2p-engine: {named} cannot be started: {error.strerror}"
     if code == 0:
         return None
+    if code == 4:
+        version = ".".join(map(str, oldest))
+        return 1, (
+            f"p2p-engine: the {module} of {named} is older than {version}, so it would let anyone who can reach its "
+            f"ports run code: install '{package}>={version}' there"
+        )
     if code != 3:
         return as_shell(code), f"p2p-engine: {named} does not work (exit code {code})"
     return 1, (

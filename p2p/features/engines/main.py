@@ -40,7 +40,7 @@ def main() -> int:
         return _torchrun(member, command, given.nproc_per_node)
     driver = taken_apart(command)
     kind = CLUSTERS[given.engine]
-    if (lacking := lacks(driver.python, kind.module, kind.package)) is not None:
+    if (lacking := lacks(driver.python, kind.module, kind.package, kind.oldest)) is not None:
         return _refuse(lacking)
     if not member.key:
         return _refuse((2, NO_KEY))

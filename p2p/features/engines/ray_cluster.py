@@ -1,4 +1,8 @@
-"""Ray: the head on rank 0 and a Ray node on every other rank, each with the job's resources. See `start_ray`."""
+"""Ray: the head on rank 0 and a Ray node on every other rank, each with the job's resources. See `start_ray`.
+
+Its gRPC connections use mutual TLS, and its HTTP servers require a token. Ray's variables name both, so the driver
+needs no arguments.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,14 @@ import contextlib
 import os
 import secrets
 import shutil
+import socket
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+import psutil
+
+from p2p.features.engines import credentials
 from p2p.features.engines.driver import DriverCommand
 from p2p.features.engines.job import EngineMember
 
@@ -30,6 +38,7 @@ while sum(node["Alive"] for node in ray.nodes()) < int(sys.argv[2]):
 
 class RayCluster:
     title, module, package = "Ray", "ray", "ray"
+    oldest: tuple[int, ...] = (2, 54)  # 2.52 has tokens, but its agents accept jobs without one
 
     def __init__(self, member: EngineMember, driver: DriverCommand) -> None:
         self._member, self._python, self._modules = member, driver.python, driver.module_path
@@ -38,11 +47,13 @@ class RayCluster:
         self._known_token = os.environ.get(TOKEN)  # lets the user log in to the dashboard
         self._token = self._known_token or secrets.token_hex(32)
         self._dashboard = member.folder / "ray-dashboard"  # has the dashboard's URL, if there is one
+        self._authority, self._pem = member.folder / "ray-ca.pem", member.folder / "ray-tls.pem"
 
     def environment(self, welcome: dict[str, Any]) -> dict[str, str]:
         return {
             "RAY_AUTH_MODE": "token",
             TOKEN: welcome.get("token", self._token),
+            **self._tls(),
             "RAY_USAGE_STATS_ENABLED": "0",
             "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",  # every node already has the environment and the files
             "PYTHONPATH": self._modules,
@@ -82,13 +93,22 @@ class RayCluster:
 
     def clean_up(self) -> None:
         """Also removes the dangling links of members that were killed."""
-        self._link.unlink(missing_ok=True)
-        self._dashboard.unlink(missing_ok=True)
+        for path in (self._link, self._dashboard, self._authority, self._pem):
+            path.unlink(missing_ok=True)
         shutil.rmtree(self._folder, ignore_errors=True)
         for link in LINKS.glob("p2p-ray-*"):
             if link.is_symlink() and not link.exists():
                 with contextlib.suppress(OSError):  # it is another user's
                     link.unlink()
+
+    def _tls(self) -> dict[str, str]:
+        """Writes the certificates if necessary, and returns the variables that name them."""
+        if not self._pem.exists():
+            authority, own = credentials.grpc_pems(self._member.key, "ray", _addresses_of_machine())
+            credentials.write_private(self._authority, authority)
+            credentials.write_private(self._pem, own)
+        files = {"CA_CERT": self._authority, "SERVER_CERT": self._pem, "SERVER_KEY": self._pem}
+        return {"RAY_USE_TLS": "1", **{f"RAY_TLS_{name}": str(path) for name, path in files.items()}}
 
     def _start(self, host: str) -> list[str]:
         """Each member needs its own folder, because concurrent starts would choose the same file names."""
@@ -104,6 +124,13 @@ class RayCluster:
             *("--min-worker-port", "0", "--max-worker-port", "0"),  # any free ones
             *(memory if member.memory_mb else []),
         ]
+
+
+def _addresses_of_machine() -> list[str]:
+    """All of them, because some of Ray's processes choose their address themselves."""
+    found = (entry for entries in psutil.net_if_addrs().values() for entry in entries)
+    own = (entry.address.partition("%")[0] for entry in found if entry.family in (socket.AF_INET, socket.AF_INET6))
+    return sorted({"127.0.0.1", "::1", *own})
 
 
 def _own_address(host: str) -> list[str]:

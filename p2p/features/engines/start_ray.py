@@ -1,10 +1,11 @@
 """``ray start`` for a cluster that lives as long as a job. It runs in the job's Python and imports nothing from here.
 
-It makes five changes for which Ray has no options:
+It makes six changes for which Ray has no options:
 
 - It omits the dashboard module that queries cloud metadata addresses and reports to Ray's makers even if usage
   statistics are off. Without ``ray[default]`` that is the only module, so no dashboard starts.
 - It omits the client server, which uses the same port for every cluster on a machine.
+- It omits the Prometheus endpoints, which listen on all interfaces, in some releases without authentication.
 - It uses the given address. Otherwise Ray and its processes look for the one that routes to the internet.
 - It allows START_SECONDS for the start. Ray gives up after 15 or 30 s, which is too soon on a busy machine.
 - It reserves ports for the agents. Otherwise the raylet waits for them to report theirs, and crashes after 15 s.
@@ -14,7 +15,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -24,21 +24,16 @@ from typing import Any
 
 START_SECONDS = 120
 REPORTS = "UsageStatsHead"  # the omitted dashboard module
-FIRST_WITH_TOKEN = (2, 52)
 HTTP_PORT = "--dashboard-agent-listen-port"
 AGENT_PORTS = ("--runtime-env-agent-port", HTTP_PORT)
 METRICS_PORTS = ("--dashboard-agent-grpc-port", "--metrics-export-port")  # used only by ray[default]
+# Ray continues without a server whose port is invalid.
+NO_PROMETHEUS = {
+    "RAY_enable_metrics_collection": "0",
+    "DASHBOARD_METRIC_PORT": "65536",
+    "AUTOSCALER_METRIC_PORT": "65536",
+}
 UNUSED_PORT = -1  # what the agent reports for its ports without ray[default]
-
-
-def token_warning(version: str) -> str | None:
-    """A warning if this release of Ray ignores the job's token."""
-    if tuple(map(int, re.findall(r"\d+", version)[:2])) >= FIRST_WITH_TOKEN:
-        return None
-    return (
-        f"p2p-engine: warning: Ray {version} has no token authentication, so anyone who can reach this job's ports can "
-        f"run code in it. Use Ray {'.'.join(map(str, FIRST_WITH_TOKEN))} or newer."
-    )
 
 
 def reserve_port() -> socket.socket:
@@ -85,12 +80,10 @@ def main() -> None:
     del sys.path[0]  # keep our modules away from the user's code
     os.environ |= {"RAY_DASHBOARD_STARTUP_TIMEOUT_S": str(START_SECONDS)}  # Ray reads it when it is imported
     os.environ.pop("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", None)  # with 0, `ray start` would not join a head
-    import ray
+    os.environ |= NO_PROMETHEUS | dict(os.environ)  # unless the job asks for them
     from ray._private import node, services
     from ray.scripts import scripts
 
-    if "--head" in sys.argv and (warning := token_warning(ray.__version__)):
-        print(warning, file=sys.stderr, flush=True)
     is_full = has_default_extra()
     reserved = {option: reserve_port() for option in AGENT_PORTS + (METRICS_PORTS if is_full else ())}
     sys.argv += [f"{option}={held.getsockname()[1]}" for option, held in reserved.items()]

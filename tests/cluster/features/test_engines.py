@@ -45,7 +45,18 @@ with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization"
 """
 CONNECT = {
     "dask": "from distributed import Client; client = Client(); assert client.scheduler.address.startswith('tls://')",
-    "ray": "import ray; ray.init(); ray.get(ray.remote(lambda: 1).remote())",
+    "ray": """
+import os, ray, socket, ssl
+ray.init()
+ray.get(ray.remote(lambda: 1).remote())
+stranger = ssl.create_default_context(cafile=os.environ["RAY_TLS_CA_CERT"])  # it has no certificate of its own
+stranger.set_alpn_protocols(["h2"])
+host, port = os.environ["RAY_ADDRESS"].split(":")
+try:
+    assert not stranger.wrap_socket(socket.create_connection((host, port)), server_hostname=host).recv(1)
+except (ssl.SSLError, ConnectionError) as error:
+    assert not isinstance(error, ssl.SSLCertVerificationError)
+""",
 }
 ONLY_LOOPBACK = """
 import contextlib, os, psutil

@@ -134,6 +134,8 @@ def test_gang_without_its_key_starts_no_engine(monkeypatch: pytest.MonkeyPatch, 
     monkeypatch.setattr(os, "environ", {**ENVIRONMENT})
     monkeypatch.setattr(sys, "argv", ["p2p-engine", "dask", "--", "python", "driver.py"])
     monkeypatch.setattr("p2p.features.engines.main.lacks", lambda *_: None)
-    monkeypatch.setattr("p2p.features.engines.main.CLUSTERS", {"dask": SimpleNamespace(module="", package="")})
+    monkeypatch.setattr(
+        "p2p.features.engines.main.CLUSTERS", {"dask": SimpleNamespace(module="", package="", oldest=())}
+    )
     assert main() == 2
     assert "P2P_GANG_KEY is not set" in capsys.readouterr().err

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -18,7 +19,7 @@ import pytest
 from coordination.jobs import exposure
 from p2p import Client
 from p2p.cli.submit import command as submit
-from p2p.features.engines import credentials, ray_cluster, start_ray, start_torchrun
+from p2p.features.engines import credentials, main, ray_cluster, start_torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
 from p2p.features.engines.driver import DriverCommand
 from p2p.features.engines.job import EngineMember, member_of
@@ -103,10 +104,48 @@ def test_ray_on_one_machine_gets_the_only_address_that_it_binds_to_loopback(
 
 
 @pytest.mark.parametrize(
-    ("version", "warns"), [("2.9.3", True), ("2.51.1", True), ("2.52.0", False), ("3.0.0.dev0", False)]
+    ("version", "is_rejected"), [("2.9.3", True), ("2.53.0", True), ("2.54.0", False), ("3.0.0.dev0", False)]
 )
-def test_ray_without_token_authentication_gets_a_warning(version: str, warns: bool) -> None:
-    assert (start_ray.token_warning(version) is not None) == warns
+def test_ray_without_token_authentication_is_rejected(
+    version: str, is_rejected: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "ray.py").touch()
+    (tmp_path / "ray-0.dist-info").mkdir()
+    (tmp_path / "ray-0.dist-info/METADATA").write_text(f"Name: ray\nVersion: {version}\n")
+    job = {"P2P_JOB_ID": "j", "P2P_ATTEMPT": "1", "P2P_NODE_ID": "n1", "P2P_JOB_DIR": str(tmp_path)}
+    for name, value in {**job, "PYTHONPATH": str(tmp_path)}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(sys, "argv", ["p2p-engine", "ray", "--", sys.executable, "a.py"])
+    monkeypatch.setattr(main, "lead", lambda *_: 0)
+    assert (main.main(), "install 'ray>=2.54'" in capsys.readouterr().err) == (is_rejected, is_rejected)
+
+
+def ray_context(member: EngineMember, folder: Path, *, server: bool) -> ssl.SSLContext:
+    """Verifies the peer and the server's address with the files that Ray gets, as gRPC does."""
+    folder.mkdir()
+    variables = ray_cluster.RayCluster(replace(member, folder=folder), DRIVER).driver(WELCOME)
+    assert variables["RAY_USE_TLS"] == "1" and Path(variables["RAY_TLS_SERVER_KEY"]).stat().st_mode & 0o777 == 0o600
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(variables["RAY_TLS_SERVER_CERT"], variables["RAY_TLS_SERVER_KEY"])
+    context.load_verify_locations(variables["RAY_TLS_CA_CERT"])
+    return context
+
+
+@pytest.mark.parametrize("key", ["the key", "another key"])
+def test_ray_members_accept_only_certificates_of_their_attempt(member: EngineMember, key: str, tmp_path: Path) -> None:
+    server = ray_context(member, tmp_path / "0", server=True)
+    client = ray_context(replace(member, key=key), tmp_path / "1", server=False)
+    ours, theirs = socket.socketpair()
+    with ThreadPoolExecutor(1) as pool, ours, theirs:
+        accepted = pool.submit(server.wrap_socket, ours, server_side=True)
+        with (
+            suppress(OSError),
+            (client if key == member.key else unverified(client)).wrap_socket(theirs, server_hostname="127.0.0.1"),
+        ):
+            accepted.result(HUNG).close()
+        assert isinstance(accepted.exception(HUNG), ssl.SSLCertVerificationError) == (key != member.key)
+        assert key != member.key or accepted.exception() is None
 
 
 def test_torchrun_store_of_a_single_node_listens_on_loopback() -> None:
