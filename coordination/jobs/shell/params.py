@@ -106,7 +106,7 @@ def _fits(value: str, quoting: Quoting) -> bool:
 
 
 def _not_text(name: str, value: str, quoting: Quoting) -> InvalidInput:
-    remedy = f'pass it as an argument instead, as in: sh -c \'program "$1"\' sh {{{name}}}'
+    remedy = f"pass it as an argument instead, as in: sh -c 'program \"$1\"' sh {{{name}}}"
     if quoting is AFTER_DOLLAR:
         remedy = f"write {{{name}}} for the param, or ${name} for the shell's variable"
     return InvalidInput(

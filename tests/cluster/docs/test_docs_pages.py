@@ -43,6 +43,7 @@ SAID = {
         "2completed(1stoppedearly)",
         "stoppedearlyatreport2ofval:0.5missedthecutoff0.1(thelowest1of2runs)",
         "largeat0.001",
+        "acat;$5",
         "[1,4,9]",
     ),
     "docs/guides/results.md": (

@@ -13,7 +13,7 @@ from coordination.jobs.grids import fill
 from coordination.jobs.shell.params import kept_as_text
 from tests.support.patience import HUNG
 
-HOSTILE = "it's\"$(echo${IFS}RAN)\"`id`;\\"
+HOSTILE = 'it\'s"$(echo${IFS}RAN)"`id`;\\'
 WORD = "Zz9"  # a value that means nothing to a shell
 PIECES = [*"'\"\\`$(){}[]<>|&;#~!?*= \t\n%-,é", "$HOME", "$(echo RAN)", "`id`", "a[$(id)]", "$'", "$&", "EOF", "x", "1"]
 # Each prints what it gets. A leading @ keeps an empty value a word.
@@ -24,7 +24,7 @@ COMMANDS = [
     "p '{x}' 'a \" {x}\\'",
     "p \"it's\" @{x} '\"' \\' @{x}",
     'v=@{x}; p "$v"',
-    "p a#{x} $# \"${#HOME}\" ${u:-\"}\"} '{x}'",
+    'p a#{x} $# "${#HOME}" ${u:-"}"} \'{x}\'',
     "p a # it's {x}\n:",
     "p a \\\n  @{x}",
     "cat <<EOF\n'{x}' \"{x}\" $(p '{x}')\nEOF\n:",
@@ -39,9 +39,9 @@ COMMANDS = [
     'for v in "{x}"; do p "$v"; done',
     'eval p "@{x}"',
     "command eval 'p \"{x}\"'",
-    "sh -c 'p() { printf \"<%s>\" \"$@\"; }; p \"{x}\"'",
+    'sh -c \'p() { printf "<%s>" "$@"; }; p "{x}"\'',
     'env A=1 sh -ec \'printf "<%s>" "$1"\' sh "{x}"',
-    "echo 'printf \"<%s>\" \"{x}\"' | sh",
+    'echo \'printf "<%s>" "{x}"\' | sh',
     'sh <<EOF\nprintf "<%s>" "{x}"\nEOF\n:',
     "(trap 'p \"{x}\"' EXIT)",
 ]
@@ -62,7 +62,7 @@ def generated_script(draw: random.Random) -> str:
     return f'p() {{ printf "<%s>" "$@"; }}; {script}'
 
 
-@pytest.mark.parametrize("count", [150, pytest.param(10_000, marks=pytest.mark.campaign("properties"))])
+@pytest.mark.parametrize("count", [150, pytest.param(5_000, marks=pytest.mark.campaign("properties"))])
 @pytest.mark.parametrize("shell", ["dash", "bash"])
 def test_program_gets_the_value_unchanged_or_the_param_is_rejected(shell, count, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -60,9 +60,15 @@ async def test_cycle_can_start_from_an_upload_or_from_a_kind_that_users_submit(f
 
 
 async def test_shell_variable_is_a_warning_only_if_a_param_replaces_it(fleet):
-    text = "kinds: {play: {command: [sh, -c, '${HOME}/play ${size}'], populate: {pending: 1, vary: {size: [9]}}}}"
+    text = "kinds: {play: {command: [play, '${HOME}/play ${size}'], populate: {pending: 1, vary: {size: [9]}}}}"
     (warning,) = (await fleet.define(text))["warnings"]
     assert warning.startswith("kinds.play.command: ${size} becomes")
+
+
+async def test_every_varied_value_must_stay_text(fleet):
+    text = "kinds: {play: {command: [sh, -c, 'play {how}'], populate: {pending: 1, vary: {how: [a, b c]}}}}"
+    with pytest.raises(InvalidInput, match=r"kinds\.play\.populate\.vary\.how: the shell would split 'b c'"):
+        await fleet.define(text)
 
 
 async def test_name_that_users_may_yet_upload_is_only_a_warning(fleet):

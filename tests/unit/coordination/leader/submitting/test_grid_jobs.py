@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shlex
+import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from coordination.errors import InvalidInput
 from coordination.jobs.schedules import Schedule
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.reads.experiments.runs import runs_to_come
@@ -54,6 +56,22 @@ async def test_placeholder_that_nothing_fills_is_reported(leader: Leader, comman
 )
 async def test_braces_of_other_languages_are_not_reported(leader: Leader, command: str) -> None:
     assert "warnings" not in await leader.submit(command=shlex.split(command), grid={"lr": [1]}, params={"tag": "t"})
+
+
+@pytest.mark.parametrize("source", ["grid", "params", "params of a grid", "params of an array"])
+async def test_value_stays_text_in_a_shell_script(leader: Leader, source: str) -> None:
+    value = "it's $(echo RUN); {n}"
+    body = {
+        "grid": {"grid": [{"x": value}, {"x": "plain"}]},
+        "params": {"params": {"x": value}},
+        "params of a grid": {"params": {"x": value}, "grid": {"n": [1]}, "name": "{n}"},
+        "params of an array": {"params": {"x": value}, "array": "1"},
+    }[source]
+    (id,) = (await leader.submit(command=["sh", "-c", 'echo "{x}"'], **body))["ids"]
+    command = leader.reader.job(id if source == "params" else f"{id}.1")["command"]
+    assert subprocess.check_output(command, text=True) == f"{value}\n"
+    with pytest.raises(InvalidInput, match=r"^(grid: |params\.)x: the shell would split"):
+        await leader.submit(command=["sh", "-c", "echo {x}"], **body)
 
 
 async def test_unused_column_is_a_param_but_not_part_of_the_name(leader: Leader) -> None:
