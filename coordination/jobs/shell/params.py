@@ -13,8 +13,8 @@ from collections.abc import Mapping, Sequence
 
 from coordination.errors import InvalidInput
 from coordination.jobs.grids import names_in
-from coordination.jobs.shell import commands
 from coordination.jobs.shell.scripts import AFTER_DOLLAR, BARE, Place, Quoting, evaluated_by, places_in
+from coordination.jobs.values import shell_commands
 from coordination.jobs.values.indexes import PLACEHOLDER
 
 Values = Mapping[str, Sequence[str]]  # all the values that each name will get
@@ -26,11 +26,11 @@ def kept_as_text(command: Sequence[str], values: Values, appended: Sequence[str]
     """The command, with its placeholders still unfilled. `appended` has the arguments that a retry may add. Raises
     InvalidInput for the field ``params.NAME``."""
     words = [_as_shell(word, values) for word in command]
-    if (at := commands.evaluator_position([*words, *appended])) is not None:
+    if (at := shell_commands.evaluator_position([*words, *appended])) is not None:
         given = [*command, *appended][at:]
         _require_plain(given[1:], values, evaluated_by(given[0]))
     prepared = list(command)
-    for shell, at in reversed(list(commands.script_positions(words))):
+    for shell, at in reversed(list(shell_commands.script_positions(words))):
         if command[shell].startswith("~"):  # the node would not expand it after `env`
             _require_plain([command[at]], values, Quoting("in the script of a shell whose path starts with ~"))
         script = _Script(command[at], values)
@@ -90,7 +90,9 @@ class _Script:
 def _as_shell(word: str, values: Values) -> str:
     """``sh`` if the word is a placeholder that some value turns into a shell."""
     name = word[1:-1]
-    is_shell = word == f"{{{name}}}" and any(v.rpartition("/")[2] in commands.SHELLS for v in values.get(name, ()))
+    is_shell = word == f"{{{name}}}" and any(
+        v.rpartition("/")[2] in shell_commands.SHELLS for v in values.get(name, ())
+    )
     return "sh" if is_shell else word
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.jobs.grids import FIELD
-from coordination.jobs.shell import commands
+from coordination.jobs.values import shell_commands
 
 MAX_DEPTH = 30  # of nested quotes and substitutions
 _PLAIN_CHARS = r"A-Za-z0-9_@%+=:,./\x80-\U0010ffff-"
@@ -113,12 +113,12 @@ class _Reader:
         piped = 0
         for command in self._commands:
             words = [word.text for word in command.words]
-            for shell, script in commands.script_positions(words):
+            for shell, script in shell_commands.script_positions(words):
                 _restrict(command.words[script].places, evaluated_by(f"a nested {words[shell]}"))
-            if (at := commands.evaluator_position(words)) is not None:
+            if (at := shell_commands.evaluator_position(words)) is not None:
                 given = [place for word in command.words[at + 1 :] for place in word.places]
                 _restrict(given + command.inputs, evaluated_by(words[at]))
-            if command.is_fed and commands.runs_its_input(words):
+            if command.is_fed and shell_commands.runs_its_input(words):
                 _restrict(command.inputs, evaluated_by("a nested shell"))
                 piped = max(piped, command.places_so_far)  # any earlier command may have written its input
         _restrict(self._seen[:piped], evaluated_by("a nested shell"))

@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
-from coordination.jobs.shell.commands import SHELLS, script_positions
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, is_on_host
+from coordination.jobs.values.shell_commands import SHELLS, script_positions
 
 MAX_WORDS = 100
 MAX_PATH_CHARS = 4_096  # Linux's limit; the search for a path is quadratic

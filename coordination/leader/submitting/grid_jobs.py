@@ -19,9 +19,9 @@ from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, 
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.limits import MAX_JOB_BYTES
-from coordination.jobs.shell.commands import SHELLS
 from coordination.jobs.values import output_paths
 from coordination.jobs.values.indexes import PLACEHOLDER
+from coordination.jobs.values.shell_commands import SHELLS
 from coordination.leader.submitting.validator import check_filled
 
 MAX_COMPARED = 5_000  # members whose output paths are compared; a larger grid in one directory needs {array_index}
