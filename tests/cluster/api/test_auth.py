@@ -10,6 +10,7 @@ import json
 import os
 import signal
 import socket
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -157,6 +158,19 @@ def test_without_a_token_a_node_refuses_to_listen_beyond_loopback(tmp_path: Path
     assert node.process is not None and node.process.wait(HUNG) == 2
     words = "without a token a node listens on loopback only, and '0.0.0.0' is not; give --auth-token-file"
     assert words in node.log_text and "Traceback" not in node.log_text
+
+
+def test_data_and_logs_in_existing_folders_become_private_and_jobs_keep_the_umask(tmp_path: Path) -> None:
+    node = NodeProcess(tmp_path, ["--no-populate"])
+    for folder in (node.data, node.logs):
+        folder.mkdir(parents=True)
+        folder.chmod(0o755)
+    (node.logs / "work_queue.log.1").touch()
+    with node:
+        node.wait_for(job := node.submit(command=["sh", "-c", "umask"]), "completed")
+        assert node.request("GET", f"/jobs/{job}/logs")[1] == subprocess.getoutput("umask") + "\n"
+    files = [node.data, tmp_path / "p2p.log", *node.logs.iterdir()]
+    assert [path for path in files if path.stat().st_mode & 0o077] == []
 
 
 # -- with a token ----------------------------------------------------------------------------------------------------

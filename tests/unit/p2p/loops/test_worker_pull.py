@@ -67,6 +67,9 @@ class FakeRunner:
         self.connections += 1
         return self.known
 
+    async def secrets(self, key: Key) -> list[str]:
+        return []
+
     def _check(self, what: str) -> None:
         if what in self.failing_calls:
             self.failing_calls.discard(what)
