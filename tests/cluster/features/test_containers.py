@@ -21,6 +21,7 @@ import psutil
 import pytest
 
 from tests.support import forked_shell, inside
+from tests.support.accounts import NOBODY, SOMEBODY, as_user
 from tests.support.cli import begin, p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
@@ -276,6 +277,20 @@ def test_secrets_and_credentials_are_on_no_disk_and_no_command_line(site: Site, 
 
 
 @campaign
+def test_credential_works_for_an_account_of_the_container(site: Site) -> None:
+    add = f"echo app:x:{SOMEBODY}:{SOMEBODY}::/:/bin/sh >> /etc/passwd"
+    job = site.start(f"echo $P2P_TOKEN; echo $P2P_TOKEN | sed 's/./& /'; {add}; su app -c 'echo ready; sleep 600'")
+    masked, first, rest, _ = log_of(site.node, job).split()
+
+    def status() -> int:
+        return site.node._led("GET", "/whoami", headers={"Authorization": f"Bearer {first}{rest}"})[0]
+
+    statuses = [as_user(uid, status) for uid in (SOMEBODY, NOBODY)]
+    site.p2pctl("cancel", job)
+    site.ended(job)
+    assert (masked, statuses) == ("***", [200, 401])
+
+
 def test_moved_tag_is_pulled_again_and_an_unreachable_registry_gives_a_warning(site: Site, tmp_path: Path) -> None:
     with ExitStack() as serving:
         image = f"{serving.enter_context(containers.registry_of(tmp_path))}/moving:dev"
