@@ -36,8 +36,7 @@ class WouldFound(Exception):
 
 class Bootstrapper:
     """`hello` describes this node. `on_member` is called once the replica has persisted the cluster id.
-    `before_founding` blocks. With an `objection`, the node may join a cluster, but neither founds one nor agrees that
-    another node does."""
+    With an `objection`, the node may join a cluster, but neither founds one nor agrees that another node does."""
 
     def __init__(
         self,
@@ -48,12 +47,10 @@ class Bootstrapper:
         peers: PeerClient,
         driver: Callable[[], Driver],
         on_member: Callable[[ClusterId], None],
-        before_founding: Callable[[ClusterId], None] = lambda cluster: None,
         objection: str = "",
     ) -> None:
         self._hello, self._address, self._max_clock_skew_seconds = hello, address, max_clock_skew_seconds
         self._peers, self._driver, self._on_member = peers, driver, on_member
-        self._before_founding = before_founding
         self._objection = objection
         self._objects_until: float | None = None  # monotonic; set once all peers have turned out to be blank
         self.waiting_for: str | None = None if hello().cluster else "querying its peers"  # why it is in no cluster yet
@@ -138,7 +135,6 @@ class Bootstrapper:
 
     async def _found(self, founders: Sequence[NodeId]) -> None:
         me, cluster = self._hello(), new_cluster_id()
-        await asyncio.to_thread(self._before_founding, cluster)
         await asyncio.wrap_future(self._driver().found(cluster, Config((voter_id(me.node, me.disk),))))
         self.founders = tuple(founders)
         self._on_member(cluster)

@@ -34,7 +34,6 @@ from p2p.cluster.address_book import AddressBook, own_address
 from p2p.cluster.autopilot import LEAVING_PRIORITY
 from p2p.cluster.bootstrapper import Bootstrapper, WouldFound
 from p2p.cluster.clocks import Clocks
-from p2p.cluster.founding import Founding
 from p2p.cluster.leader_tracker import KnownLeader, LeaderTracker
 from p2p.cluster.membership import anchors, untrusted
 from p2p.cluster.membership.config import MembershipConfig
@@ -163,7 +162,6 @@ class Cluster:
             figures=MembershipConfig(trusted=not settings.untrusted),
         )
         self.network = self.gossip.network
-        self.founding = Founding(settings.data_dir)
         self._bootstrapper = Bootstrapper(
             self._hello,
             address=self.address,
@@ -171,7 +169,6 @@ class Cluster:
             peers=peers,
             driver=self._replica,
             on_member=self._belong,
-            before_founding=self.founding.begin,
             objection=founding_objection,
         )
         self._downloader = SnapshotDownloader(
@@ -728,7 +725,7 @@ class Cluster:
             return
         self._notify_removed()
         self._alerts.check_queues(self.view())
-        if not self.founding.is_unfinished(self.cluster) and not await self._hand_over_if_hidden():
+        if not await self._hand_over_if_hidden():
             await self._voter_admin.run_autopilot()
 
     def _hold_links(self) -> None:

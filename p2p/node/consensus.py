@@ -77,7 +77,7 @@ async def open_queue(node: NodeParts) -> None:
         node.alerts,
         node.notifier,
         node.clock.now_ms,
-        before_leading=partial(_journal_defaults, node),
+        before_leading=partial(confinement.turn_on_if_unset, node.access, node.dispatcher),
     )
 
 
@@ -89,13 +89,6 @@ async def join_cluster(node: NodeParts) -> None:
     is_stopping = node.founding_objection and not node.cluster.cluster
     if not node.settings.peers and not is_stopping:
         await node.leadership_change.wait_for_first(node.cluster.is_sole_voter, node.shutdown)
-
-
-async def _journal_defaults(node: NodeParts) -> None:
-    """For a cluster that this node has just founded, or that an earlier release has left without them."""
-    await confinement.turn_on_if_unset(node.access, node.dispatcher)
-    if node.cluster.founding.is_unfinished(node.cluster.cluster):
-        await asyncio.to_thread(node.cluster.founding.finish)
 
 
 def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:

@@ -10,7 +10,6 @@ from contextlib import closing
 
 import pytest
 
-from p2p.cluster.founding import Founding
 from p2p.raft.effects import Config
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.identity import new_cluster_id
@@ -53,12 +52,10 @@ def is_on(node):
 def test_founder_that_died_before_its_first_term_turns_it_on_even_without_a_token(tmp_path):
     node, id = NodeProcess(tmp_path, ["--no-populate", "--no-worker"]), new_cluster_id()
     node.data.mkdir(parents=True)
-    Founding(node.data).begin(id)
     with closing(DiskLog(node.data / "raft.db", node.node_id)) as journal:
         journal.found(id, Config((journal.load(applied=0).identity.voter,)))
     with node:
         assert node.request("GET", "/confinement")[1]["enabled"]
-        assert not (node.data / "founding").exists()
 
 
 @pytest.mark.campaign("variants")

@@ -147,7 +147,6 @@ class LocalNode(Cluster):
         self._tasks, self._leadership_change, self._leads = set(), None, False
         self._refused_since: dict[str, float] = {}
         self._leaderless = 0
-        self.founding: Any = SimpleNamespace(is_unfinished=lambda cluster: False)
         self.lock_out = RemovedNodeGuard()
         self._durations = StateDurations()
         self.leads: list[bool] = []

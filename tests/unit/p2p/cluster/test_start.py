@@ -70,7 +70,6 @@ async def test_single_node_founds_a_cluster_and_leads_it(tmp_path: Path, monkeyp
             await asyncio.sleep(0)
         cluster.role_changed(RoleChanged("leader", Term(1), cluster.me, True, "alone"))
         assert await leads.get() is True
-        cluster.founding.finish()  # as the node does, once it has journaled the defaults
         while (await cluster.voters())["autopilot"] == "not leading":
             await asyncio.sleep(0.001)
     assert cluster.is_sole_voter() and cluster.has_copy()
