@@ -9,7 +9,8 @@ from contextlib import suppress
 import psutil
 
 from coordination.errors import Refused
-from p2p.worker.attempt.local_job import Key, LocalJob, Phase
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.inspection.processes import members
 
 
