@@ -62,7 +62,7 @@ def prepare(app: web.Application, routes: Sequence[web.RouteDef]) -> None:
     app[DESCRIBER] = Describer(routes)
 
 
-@routes.get("/openapi.json", Policy(VIEWER, LOCAL))
+@routes.get("/openapi.json", Policy(VIEWER, LOCAL, tokenless=True))
 @operation("openapi", {200: OPENAPI_ANSWER, 304: UNCHANGED}, headers=(IF_NONE_MATCH,))
 async def openapi(request: web.Request) -> Json[dict[str, Any]]:
     """Returns the OpenAPI description. It changes only with the node's version and the kinds, so clients can use
