@@ -6,14 +6,13 @@ Plain HTTP is for requests that cross no network: those from this machine, which
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 import time
-from collections.abc import Sequence
 
 from aiohttp import web
 
 from coordination.releases import IN_CLEAR
+from p2p.api.server import sender
 from p2p.api.server.context import Context
 from p2p.api.server.errors import ProblemError
 from p2p.cluster.refused_nodes import ASKER
@@ -25,7 +24,6 @@ _limited_log = RateLimitedLog(log, 60.0, time.monotonic)
 CODE = "speaks_tls"
 PEER_PATHS = "/peer/"
 _FOR_OPERATORS = ("/peer/hello", "/peer/links")  # the doctor and the runbooks read these too
-_LOOPBACK = (ipaddress.ip_network("127.0.0.0/8"), ipaddress.ip_network("::1"))
 
 
 def is_between_nodes(request: web.Request) -> bool:
@@ -42,21 +40,8 @@ def check(request: web.Request, context: Context) -> None:
             context.cluster.refused.note(node, IN_CLEAR)
             _limited_log.log(logging.WARNING, "", "refused the node at %s: %s", request.remote, IN_CLEAR)
         raise ProblemError(400, f"the sender is rejected as a node: {IN_CLEAR}", code=CODE)
-    if not _is_from_this_machine(request) and not _is_from(request, context.settings.plain_http_networks):
+    if not sender.is_this_machine(request) and not sender.is_in(request, context.settings.plain_http_networks):
         raise ProblemError(400, _advice(request, context), code=CODE)
-
-
-def _is_from_this_machine(request: web.Request) -> bool:
-    own = request.get_extra_info("sockname")
-    return _is_from(request, _LOOPBACK) or bool(own and request.remote == own[0])
-
-
-def _is_from(request: web.Request, networks: Sequence[ipaddress.IPv4Network | ipaddress.IPv6Network]) -> bool:
-    if not request.remote:
-        return False
-    address = ipaddress.ip_address(request.remote.partition("%")[0])
-    address = getattr(address, "ipv4_mapped", None) or address
-    return any(address in network for network in networks)
 
 
 def _advice(request: web.Request, context: Context) -> str:

@@ -35,7 +35,7 @@ from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials, claim_in
 from p2p.access.records import AccessRecords
 from p2p.access.token_delivery import FETCH_PATH
-from p2p.api.server import caller_header
+from p2p.api.server import caller_header, sender
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context
 from p2p.api.server.errors import ProblemError
@@ -170,7 +170,7 @@ class Gate:
     async def _job_caller(self, request: web.Request, given: str) -> Caller:
         """Raises Problem (401), and Refused (503) just after a restart. Failures are not delayed, because a stray
         process of a finished job would slow down every client on its machine, and a signature cannot be guessed."""
-        if not self._from_this_machine(request):
+        if not sender.is_this_machine(request) or _came_through_proxy(request):
             raise _unauthorized("a job's credential is valid only in requests from the node's own machine")
         if self._jobs is None or (claim := self._jobs.verify(given)) is None:
             raise _unauthorized("a job's credential is valid only on the job's node, and only while its attempt runs")
@@ -247,21 +247,6 @@ class Gate:
             raise ProblemError(403, "requests from pages of other sites are refused", field="Sec-Fetch-Site")
 
     @staticmethod
-    def _from_loopback(request: web.Request) -> bool:
-        peer = request.transport.get_extra_info("peername") if request.transport else None
-        if not peer:
-            return False
-        address = ipaddress.ip_address(str(peer[0]).partition("%")[0])
-        mapped = getattr(address, "ipv4_mapped", None)
-        return bool((mapped or address).is_loopback)
-
-    def _from_this_machine(self, request: web.Request) -> bool:
-        if request.transport is None or _came_through_proxy(request):
-            return False
-        peer, own = (request.transport.get_extra_info(end) for end in ("peername", "sockname"))
-        return self._from_loopback(request) or bool(peer and own and peer[0] == own[0])
-
-    @staticmethod
     def _check_certificate(request: web.Request) -> None:
         """Rejects a client without a certificate. The handshake has already verified any certificate against the CA."""
         if not certificate_of(request):
@@ -271,7 +256,7 @@ class Gate:
 
     async def _is_own_account(self, request: web.Request) -> bool:
         """Whether the node's account or root makes the request itself, over loopback."""
-        is_local = self._from_loopback(request) and not _came_through_proxy(request)
+        is_local = sender.is_loopback(request) and not _came_through_proxy(request)
         return is_local and await self._owner(request) in (os.getuid(), 0)
 
     async def _owner(self, request: web.Request) -> int | None:
