@@ -33,7 +33,7 @@ def about_pause(job: LocalJob, ended_ms: int | None) -> list[JobWarning]:
 
 def about_pipes(job: LocalJob, output: str) -> list[JobWarning]:
     """`output` is the end of what a failed program has written through pipes. A job with secrets always has pipes."""
-    if job.spec.secrets or not _NEEDS_FILE.search(output):
+    if job.spec.secrets or job.masked_values or not _NEEDS_FILE.search(output):
         return []
     text = "its output is a pipe, like that of `run`, and has no fsync or seek (for a file, redirect with `> FILE`)"
     if job.mask:
