@@ -71,6 +71,11 @@ class Target:
         """With a CA, every URL means TLS, except an ``http://`` URL of this machine. Raises InvalidInput."""
         return tuple(self._parse(url) for url in self.urls)
 
+    @property
+    def verifies_by_token(self) -> bool:
+        """Whether a server that fails the verification has another cluster token, or none."""
+        return self.ca is None and self._has_cluster_token
+
     def at(self, url: str) -> Target:
         """The same cluster through one of its URLs, or through an address that it advertises. Such an address gets the
         token only if a CA can prove that its server belongs to the cluster. Raises InvalidInput."""
@@ -87,7 +92,7 @@ class Target:
         try:
             connection = node.connect(seconds, handshake_seconds, sock)
         except ssl.SSLCertVerificationError as error:
-            if self.ca is None and self._has_cluster_token:
+            if self.verifies_by_token:
                 error.verify_message = "the server does not have this cluster token, so the token was not sent"
             raise
         try:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from config.atomic_files import write_atomically
+from config.atomic_files import write_private
 from p2p.access import untrusted
 from p2p.access.cluster_ca import cluster_ca
 from p2p.cluster.address_book import host_names, own_address
@@ -82,4 +82,4 @@ def _replace(path: Path, pem: str) -> None:
     with suppress(FileNotFoundError):
         if path.read_bytes() == pem.encode():
             return
-    write_atomically(path, pem.encode(), mode=0o644)
+    write_private(path, pem.encode())

@@ -90,6 +90,8 @@ class Asker:
         except ForeignPort as error:
             return NodeReply(ContactOutcome.NOT_A_NODE, error.detail)
         except NETWORK_ERRORS as error:
+            if isinstance(error, ssl.SSLCertVerificationError) and self.target.verifies_by_token:
+                return NodeReply(ContactOutcome.ANSWERED, "it has another cluster token", 401)
             return NodeReply(*_connection_failure(error, self.factor * CONNECT_SECONDS))
         try:
             connection.sock.settimeout(max(0.05, min(self.factor * ANSWER_SECONDS, self.deadline - time.monotonic())))
@@ -199,6 +201,8 @@ def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
     health = asker.get(address, "/health")
     if health.outcome is not ContactOutcome.ANSWERED:
         return Visit(outcome=health.outcome, why=health.why), {}
+    if health.status == 401:
+        return Visit(outcome=health.outcome, why=health.why or "HTTP 401", token=False), {}
     if not health.well or health.body.get("status") != "ok":
         return Visit(
             outcome=ContactOutcome.NOT_A_NODE, why=f"HTTP {health.status}, and the response is not from a node"
