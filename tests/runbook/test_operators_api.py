@@ -424,7 +424,7 @@ def test_calls_use_the_token_that_the_settings_name(tmp_path: Path, monkeypatch:
         (tmp_path / "config" / name).chmod(0o600)
     node = NodeProcess(tmp_path, ["--no-populate", "--no-worker", "--host", "127.0.0.1"])
     node.settings = {"auth_token_file": "config/secret", "port": node.port}
-    node.token = "made-up-secret-for-tests"
+    node.token = "a-made-up-secret-only-for-the-tests"
     (tmp_path / "config/cluster.yaml").write_text(json.dumps(node.settings))
     (tmp_path / ".venv").symlink_to(sys.prefix)
     monkeypatch.chdir(tmp_path)

@@ -22,7 +22,7 @@ from tests.support.nodes import NodeProcess, wait_until
 from tests.support.ports import free_port
 from tests.support.servers.recorder import recording
 
-ADMIN = "a-token-that-only-tests-have"
+ADMIN = "a-token-that-only-the-tests-may-have"
 
 
 def fingerprint(authority: Authority) -> str:

@@ -193,13 +193,8 @@ def test_start_of_the_last_node_returns_once_all_three_vote(
     assert "node n1 is ready" in printed and "cannot survive" not in printed
 
 
-@pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1"])
-def test_start_warns_once_without_tls_and_names_the_current_context(inside: NodeProcess, capsys, host: str) -> None:
-    token = inside.folder / "token"
-    token.write_text("a-token-that-only-tests-have")
-    token.chmod(0o600)
+def test_start_names_the_current_context(inside: NodeProcess, capsys) -> None:
     contexts.save("lab", ["https://127.0.0.1:1"], None, None)
-    assert background.main([*flags(inside), "--auth-token-file", str(token), "--host", host]) == 0
-    said, log = capsys.readouterr(), "".join(path.read_text() for path in inside.folder.glob("logs/*.log"))
-    assert said.err.count("without TLS") == log.count("without TLS") == (host == "0.0.0.0")
+    assert background.main(flags(inside)) == 0
+    said = capsys.readouterr()
     assert "p2pctl uses the context 'lab'" in said.out

@@ -261,7 +261,7 @@ def test_help_lists_the_exit_codes() -> None:
 
 
 def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:
-    secret = "a-secret-that-is-only-for-tests"
+    secret = "a-secret-that-is-only-for-the-tests"
     file = tmp_path / "token"
     file.write_text(secret)
     file.chmod(0o600)

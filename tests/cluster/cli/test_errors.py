@@ -279,7 +279,7 @@ def test_unencodable_characters_cause_no_error(idle_node: NodeProcess) -> None:
 
 
 def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> None:
-    secret = "a-secret-that-is-only-for-tests"
+    secret = "a-secret-that-is-only-for-the-tests"
     file = tmp_path / "token"
     file.write_text(secret)
     file.chmod(0o600)

@@ -18,9 +18,10 @@ import pytest
 
 from coordination.jobs.kinds import Kinds
 from tests.support import forked_shell
-from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
+from tests.support.nodes import ROOT, ClusterProcesses, NodeProcess, node_offering, wait_until
 from tests.support.platforms.programs import needs, needs_packages
 from tests.support.ports import free_port
+from tests.support.secured import TOKEN
 from tests.support.sources.documents import Page, activated, run
 from tests.support.sources.monitoring import MONITORING
 
@@ -188,15 +189,22 @@ def test_monitoring_guide_shows_the_cluster_and_links_to_its_dashboard(node: Nod
     assert node.node_id in said and f"{node.url}/dashboard" in said
 
 
-def test_prometheus_scrapes_a_node_with_the_shipped_configuration(node: NodeProcess, tmp_path: Path) -> None:
+@pytest.fixture
+def with_token(tmp_path: Path) -> Iterator[NodeProcess]:
+    with ClusterProcesses(tmp_path / "cluster", 1).use_token(TOKEN) as cluster:
+        yield cluster.start()["n1"]
+
+
+def test_prometheus_scrapes_a_node_with_the_shipped_configuration(with_token: NodeProcess, tmp_path: Path) -> None:
     """Follows the guide, with the test node as the target, a scrape interval of one second and a free port."""
     needs("promtool")
-    port, files = free_port(), tmp_path / "p2p"
+    node, port, files = with_token, free_port(), tmp_path / "p2p"
     shutil.copytree(MONITORING, files)
     config = (files / "prometheus.yml").read_text()
     assert "scrape_interval: 15s" in config
     (files / "prometheus.yml").write_text(config.replace("scrape_interval: 15s", "scrape_interval: 1s"))
-    (files / "cluster.token").write_text("a node without a token reads none")
+    (files / "cluster.token").write_text(node.request("POST", "/users", {"name": "p", "role": "viewer"})[1]["token"])
+    shutil.copy(node.data / "ca.pem", files)
     with Page("docs/operating/monitoring.md") as page:
         _, look, start, rules, _ = page.take("bash")
         page.take("yaml")  # test_traces uses it and the last command

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
-import sys
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
 
 from tests.support.nodes import QUICK, wait_until
-from tests.support.platforms.checkout import checkout, on_free_ports
-from tests.support.ports import free_port
+from tests.support.platforms.checkout import checkout, move_default_port, on_free_ports
 from tests.support.sources.documents import SECONDS, Page, run
 
 BOARD_SIZES = re.compile(r'--size, "{size}", |-{size}|, vary: {size: .*?}|"| +#.*')
@@ -32,17 +29,6 @@ def assert_shows(shown: str, output: str) -> None:
     lines = (NUMBER.sub("N", line) for line in output.splitlines())
     for line in shown.splitlines():
         assert line == "..." or NUMBER.sub("N", line) in lines, f"{line!r} is missing or misplaced:\n{output}"
-
-
-def move_default_port(here: Path) -> None:
-    """`run` starts a node only at the default address, which may be taken on this machine."""
-    code = f"import coordination.http.target as t; t.LOCAL_URL = 'http://127.0.0.1:{free_port()}'; "
-    python = here / ".venv/bin/python"
-    first, rest = python.read_text().split("\n", 1)
-    moved = (
-        f'case "$3" in *p2p.p2pctl*) code={shlex.quote(code)}$3; shift 3; exec "{sys.executable}" -I -c "$code" "$@"'
-    )
-    python.write_text(f"{first}\n{moved} ;; esac\n{rest}")
 
 
 def test_readme_commands_work(tmp_path: Path) -> None:
@@ -67,7 +53,7 @@ def test_readme_starts_a_node_with_nohup_and_asks_it_with_curl(tmp_path: Path) -
     )
     script = script.replace("8770", "9101").replace("config/token", "token").replace(" &\n", " > p2p.log 2>&1 &\n")
     with checkout(tmp_path) as here:
-        output = run(f"(umask 077; echo {'s3cret' * 8} > token)\n{on_free_ports(script)}", here)
+        output = run(on_free_ports(script), here)
     assert '"node_id"' in output
 
 

@@ -28,7 +28,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
     folder = tmp_path_factory.mktemp("boxes")
     with ClusterProcesses(folder, 3, flags=["--no-populate", "--no-worker", *LOCAL]) as cluster:
         for node in cluster.all:
-            give_token(node, "the-secret-of-these-three")
+            give_token(node, "the-secret-of-these-three-nodes-alone")
         cluster["n2"].flags += ["--priority", "7"]
         yield cluster
 
@@ -38,7 +38,7 @@ def extra_node(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[.
     """A factory for an extra node, not yet started, that lists the cluster as its peers. Destroyed at teardown."""
     made: list[NodeProcess] = []
 
-    def make(node_id: str, *flags: str, token: str = "the-secret-of-these-three") -> NodeProcess:
+    def make(node_id: str, *flags: str, token: str = "the-secret-of-these-three-nodes-alone") -> NodeProcess:
         cluster.restore()
         words = [*cluster.flags, "--peers", cluster.peers(), *flags]
         made.append(NodeProcess(tmp_path / f"new-{node_id}", words, cluster.settings, node_id=node_id))
@@ -127,7 +127,10 @@ def test_three_nodes_found_one_cluster_once_all_are_up(cluster: ClusterProcesses
 def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, extra_node: Callable[..., NodeProcess]) -> None:
     other = extra_node("n5", token="the-secret-of-somebody-else")
     other.start(wait=False)
-    wait_until(lambda: "rejects this node's token: give all nodes the same --auth-token-file" in reason(other))
+    wait_until(
+        lambda: "has another token or CA than this node: give all nodes the same --auth-token-file" in reason(other)
+    )
+    wait_until(lambda: "n5 cannot join: it has another token" in str(cluster["n1"].request("GET", "/alerts")))
     assert "n5" not in cluster["n1"].request("GET", "/nodes")[1]["nodes"]
     for node in (other, *cluster.all):
         assert "the-secret-of" not in node.log_text

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -66,3 +68,16 @@ def on_free_ports(script: str) -> str:
     for port in PORTS:
         script = re.sub(rf"\b{port}\b", str(free_port()), script)
     return script
+
+
+def move_default_port(here: Path) -> int:
+    """`run` starts a node only at the default address, which may be taken on this machine. Returns the port."""
+    port = free_port()
+    code = f"import coordination.http.target as t; t.LOCAL_URL = 'http://127.0.0.1:{port}'; "
+    python = here / ".venv/bin/python"
+    first, rest = python.read_text().split("\n", 1)
+    moved = (
+        f'case "$3" in *p2p.p2pctl*) code={shlex.quote(code)}$3; shift 3; exec "{sys.executable}" -I -c "$code" "$@"'
+    )
+    python.write_text(f"{first}\n{moved} ;; esac\n{rest}")
+    return port

@@ -1,0 +1,1 @@
+"""What is safe without any setting, for each way of starting a cluster."""
