@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from config import contexts
+from config import contexts, own_token
 from config.access import SettingsError, is_cluster_token, read_token, with_home
 from config.atomic_files import write_private
 from coordination.wording import clock
@@ -28,6 +28,7 @@ app = typer.Typer(help="Rotate the cluster token.", no_args_is_help=True)
 
 PATIENCE_SECONDS = 60.0  # long enough for an election, or for a node that has just died to be declared dead
 LONGEST_GRACE_SECONDS = 30 * 86_400
+USUAL_FILE = "config/token"
 Places = dict[str, Callable[[str], object]]  # how to save a token, by the description of the place
 
 
@@ -45,8 +46,8 @@ def rotate(
     """Replace the cluster token without downtime.
 
     The new token is saved before the cluster depends on it. It replaces the old one in the token file that this command
-    uses, and in your contexts. If neither holds the cluster token, the new one is printed. In a fleet, run
-    `p2pctl fleet up` afterwards, which updates config/token.
+    uses, in config/token and in your contexts. If you use a personal token, or none of these holds the old one, the new
+    one is printed. In a fleet, run `p2pctl fleet up` afterwards, which updates config/token on the hosts.
 
     Nodes need no restart, and users' tokens are not affected. Remove untrusted nodes first, because every running node
     gets the new token.
@@ -80,9 +81,11 @@ def _repeat(client: CliClient, path: str, body: JsonObject) -> JsonObject:
 
 
 def _places(call: Invocation, old: str) -> Places:
-    """The token file and the contexts that hold the token `old`."""
+    """The token files and the contexts that hold the token `old`."""
     places: Places = {}
-    for file in filter(None, (str(call.token_file or ""), os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"))):
+    own = own_token.find()
+    files = (call.token_file, os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"), own and own.file, USUAL_FILE)
+    for file in filter(None, files):
         with suppress(SettingsError):
             if read_token({}, file) == old:
                 path = with_home(Path(file)).resolve()

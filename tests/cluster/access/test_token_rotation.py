@@ -1,4 +1,4 @@
-"""Without an own CA, a rotation locks out the old token, and logins and untrusted nodes follow the new token's CA."""
+"""A rotation locks out the old token, and logins and untrusted nodes follow the new token's CA."""
 
 from __future__ import annotations
 
@@ -29,6 +29,8 @@ def private(path, text):
 
 def test_rotation_locks_out_the_old_token_and_keeps_logins_and_untrusted_nodes(tmp_path, request):
     old_file, admin_file = private(tmp_path / "old", TOKEN), private(tmp_path / "admin", TOKEN)
+    (tmp_path / "config").mkdir()
+    private(tmp_path / "config/token", TOKEN)
     flags = ["--no-populate", "--no-worker", "--host", "127.0.0.1", "--auth-token-file", old_file]
     with ClusterProcesses(tmp_path, 2, flags=flags, each={"n2": ["--no-voter"]}) as cluster:
         first, missed = cluster.all
@@ -40,7 +42,7 @@ def test_rotation_locks_out_the_old_token_and_keeps_logins_and_untrusted_nodes(t
         rented.start()
 
         def admin(*words):
-            said = p2pctl(*words, "--url", first.address, "--token-file", admin_file)
+            said = p2pctl(*words, "--url", first.address, "--token-file", admin_file, cwd=tmp_path)
             assert said.code == DONE, said.err
             return said
 
@@ -67,6 +69,7 @@ def test_rotation_locks_out_the_old_token_and_keeps_logins_and_untrusted_nodes(t
         with contextlib.closing(stream), pytest.raises((http.client.IncompleteRead, ConnectionError)):
             events.read()
         first.token = (tmp_path / "admin").read_text().strip()
+        assert (tmp_path / "config/token").read_text().strip() == first.token
         new_ca = token_authority.of(first.token).pem
 
         assert p2pctl(*bob[1:], "--name", "bob").code == DONE, "a login line from before the rotation"
