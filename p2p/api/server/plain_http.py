@@ -11,7 +11,7 @@ import time
 
 from aiohttp import web
 
-from coordination.releases import IN_CLEAR
+from coordination.releases import IN_CLEAR, NEEDS_TLS
 from p2p.api.server import sender
 from p2p.api.server.context import Context
 from p2p.api.server.errors import ProblemError
@@ -21,7 +21,6 @@ from p2p.cluster.transport.rate_limited_log import RateLimitedLog
 log = logging.getLogger(__name__)
 _limited_log = RateLimitedLog(log, 60.0, time.monotonic)
 
-CODE = "speaks_tls"
 PEER_PATHS = "/peer/"
 _FOR_OPERATORS = ("/peer/hello", "/peer/links")  # the doctor and the runbooks read these too
 
@@ -39,9 +38,9 @@ def check(request: web.Request, context: Context) -> None:
         if node := request.headers.get(ASKER):
             context.cluster.refused.note(node, IN_CLEAR)
             _limited_log.log(logging.WARNING, "", "refused the node at %s: %s", request.remote, IN_CLEAR)
-        raise ProblemError(400, f"the sender is rejected as a node: {IN_CLEAR}", code=CODE)
+        raise ProblemError(400, f"the sender is rejected as a node: {IN_CLEAR}", code=NEEDS_TLS)
     if not sender.is_this_machine(request) and not sender.is_in(request, context.settings.plain_http_networks):
-        raise ProblemError(400, _advice(request, context), code=CODE)
+        raise ProblemError(400, _advice(request, context), code=NEEDS_TLS)
 
 
 def _advice(request: web.Request, context: Context) -> str:

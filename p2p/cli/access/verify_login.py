@@ -74,9 +74,12 @@ def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
 
 def identity(call: Invocation, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
     """The response of ``/whoami``. Raises CliError."""
+    target = Target(tuple(urls), token, ca)
     try:
-        found = call.client(Target(tuple(urls), token, ca)).get("/whoami")
+        found = call.client(target).get("/whoami")
     except TargetUnreachable as error:
+        if UNTRUSTED in error.tls_faults and target.verifies_by_token:
+            raise _rejected(token, "the node has another cluster token, so this one was not sent") from None
         hint = _NETWORK
         if UNTRUSTED in error.tls_faults:
             hint = f"the token was not sent; {_NEW_LINE}" if ca else "add the cluster's --ca-fingerprint, or --ca FILE"

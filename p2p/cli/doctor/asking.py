@@ -21,6 +21,7 @@ from coordination.http.local_accounts import ForeignPort
 from coordination.http.target import NeedsTls, Target
 from coordination.http.target import is_this_machine as is_local_host
 from coordination.links import FAR_SECONDS
+from coordination.releases import NEEDS_TLS
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import ClockOffset, ClusterFacts, ContactOutcome, ExaminedMember, Visit
 from p2p.cli.output.shapes import number, plain, table, whole_or_none
@@ -105,7 +106,7 @@ class Asker:
             connection.close()
         if body is None:
             return NodeReply(ContactOutcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
-        if status == 400 and body.get("code") == "speaks_tls":  # with a token, the request would have used TLS
+        if status == 400 and body.get("code") == NEEDS_TLS:  # with a token, the request would have used TLS
             status = 401
         return NodeReply(ContactOutcome.ANSWERED, "", status, body, began, time.time())
 

@@ -29,7 +29,7 @@ from typing import Any
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from coordination.links import FAR_SECONDS
-from coordination.releases import IN_CLEAR, UPGRADE_STEP, why_too_old
+from coordination.releases import IN_CLEAR, NEEDS_TLS, UPGRADE_STEP, why_too_old
 from p2p.cluster.lock_out import REMOVED, RemovedNodeGuard
 from p2p.cluster.membership import events
 from p2p.cluster.membership.config import MembershipConfig
@@ -503,7 +503,7 @@ class Gossip:
             if error.problem.get("field") in (REMOVED, ROTATED) or (error.problem and not self._config.trusted):
                 self.rejection = str(error.problem.get("detail"))
                 self._warn(("rejected",), "%s rejects this node: %s", send.to_address, self.rejection)
-            elif error.status in (401, 403) or str(error) == NOT_OURS:
+            elif error.status in (401, 403) or str(error) == NOT_OURS or error.problem.get("code") == NEEDS_TLS:
                 self._wrong_token(send.to_address, joining=joining)
             elif str(error) == IN_CLEAR:
                 self.in_clear = f"the node at {send.to_address} is rejected: {IN_CLEAR}"

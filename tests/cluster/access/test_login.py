@@ -136,13 +136,13 @@ def test_line_that_a_chat_has_changed_works(team, run, line):
 WRONG = {
     "truncated fingerprint": ("{url} --ca-fingerprint {pin:.40} --token {token}", 2, "33 digits instead of 64"),
     "truncated token": ("{url} --ca-fingerprint {pin} --token {token:.20}", 1, "check that all of it was copied"),
+    "other cluster token": ("{address} --token mistyped", 1, "the node has another cluster token"),
     "no token": ("{url} --ca-fingerprint {pin}", 1, "needs a token"),
     "token without its option": ("{url} --ca-fingerprint {pin} {token}", 2, "put --token before"),
     "other fingerprint": ("{url} --ca-fingerprint {other} --token {token}", 1, "does not have the given fingerprint"),
     "empty fingerprint": ("{url} --ca-fingerprint= --token {token}", 2, "0 digits"),
     "CA that did not sign the node": ("{url} --ca-fingerprint {next} --token {token}", 3, "token was not sent"),
     "no fingerprint": ("{url} --token {token}", 3, "add the cluster's --ca-fingerprint"),
-    "no fingerprint or scheme": ("{address} --token {token}", 1, "speaks TLS, so the token was not sent"),
     "http": ("http://{address} --ca-fingerprint {pin} --token {token}", 2, "use https://"),
     "file of another CA": (
         "{url} --ca {file} --ca-fingerprint {next} --token {token}",

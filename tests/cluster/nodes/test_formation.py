@@ -42,7 +42,8 @@ def extra_node(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[.
         cluster.restore()
         words = [*cluster.flags, "--peers", cluster.peers(), *flags]
         made.append(NodeProcess(tmp_path / f"new-{node_id}", words, cluster.settings, node_id=node_id))
-        give_token(made[-1], token)
+        if token:
+            give_token(made[-1], token)
         return made[-1]
 
     yield make
@@ -134,6 +135,12 @@ def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, extra_no
     assert "n5" not in cluster["n1"].request("GET", "/nodes")[1]["nodes"]
     for node in (other, *cluster.all):
         assert "the-secret-of" not in node.log_text
+
+
+def test_node_without_the_token_is_told_to_use_it(extra_node: Callable[..., NodeProcess]) -> None:
+    other = extra_node("n6", token="")
+    other.start(wait=False)
+    wait_until(lambda: "give all nodes the same --auth-token-file" in reason(other))
 
 
 def test_skewed_clock_is_rejected_with_a_hint(extra_node: Callable[..., NodeProcess]) -> None:
