@@ -24,6 +24,7 @@ DATA = (
     "job-credentials.key",
     "members.json",
     "voter_levels.json",
+    "ca.pem",
     "voter.wish",
     "jobs_file.json",
 )
