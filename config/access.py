@@ -16,6 +16,7 @@ from config import documents
 from config.documents import Unreadable
 
 DEFAULT_PORT = 8770
+LEAST_TOKEN_CHARS = 32  # of a new cluster token
 JOB_TOKEN_PREFIX = "p2pjob_"  # noqa: S105 - begins the credential of a job, which only the job's node accepts
 USER_PREFIX = "p2p_"  # begins a personal token
 WORKER_PREFIX = "p2pworker_"  # begins the credential of an untrusted node

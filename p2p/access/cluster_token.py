@@ -23,11 +23,10 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from config.access import JOB_TOKEN_PREFIX, USER_PREFIX
+from config.access import JOB_TOKEN_PREFIX, LEAST_TOKEN_CHARS, USER_PREFIX
 
 KIND, NAME = "cluster_token", "digests"
 MOST_KNOWN = 20  # a node's token file and a login's CA may be this many rotations behind
-LEAST_CHARS = 32  # of a new token
 
 Digests = Mapping[str, Any]
 
@@ -38,8 +37,8 @@ def digest(token: str) -> str:
 
 def why_unfit(token: str | None) -> str:
     """Why a new cluster cannot have this token, or "". Anyone who connects can test guesses against a certificate."""
-    if token is not None and len(token) < LEAST_CHARS:
-        why = f"the token has {len(token)} characters, and a new cluster needs a random one of at least {LEAST_CHARS}"
+    if token is not None and len(token) < LEAST_TOKEN_CHARS:
+        why = f"the token has {len(token)} characters, and a new cluster needs {LEAST_TOKEN_CHARS} random ones"
     elif token is not None and token.startswith((USER_PREFIX, JOB_TOKEN_PREFIX)):
         why = "the token is that of a user or a job, and a new cluster needs its own"
     else:

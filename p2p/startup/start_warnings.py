@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+from config.access import LEAST_TOKEN_CHARS
 from config.settings import Settings
-from p2p.access.cluster_token import LEAST_CHARS
 from p2p.startup import stored_node
 
 
 def short_token_warning(settings: Settings) -> str | None:
     """An existing cluster starts with such a token, because only a running cluster can replace it. Blocks."""
     token = settings.auth_token
-    if token is None or len(token) >= LEAST_CHARS or not stored_node.has_journal(settings.data_dir):
+    if token is None or len(token) >= LEAST_TOKEN_CHARS or not stored_node.has_journal(settings.data_dir):
         return None
     return "this node's token is short enough to be guessed; unless it was replaced, run: p2pctl cluster token rotate"
 
