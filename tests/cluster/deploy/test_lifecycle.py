@@ -158,18 +158,13 @@ def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathF
     return told
 
 
-def test_fleet_with_tls_serves_only_https(fleet: FleetOfHosts, turned: dict[str, Any]) -> None:
-    assert all(row["ready"] and row["speaks"] == "https" and not row["other_scheme"] for row in turned["nodes"])
+def test_fleet_with_its_own_ca_serves_plain_http_through_a_tunnel(fleet: FleetOfHosts, turned: dict[str, Any]) -> None:
+    assert all(row["ready"] and row["own_ca"] for row in turned["nodes"])
     assert [row["state"] for row in fleet.ask("GET", "/admin/voters")[1]["voters"]] == ["alive"] * 3
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", fleet.ports["h1"])) as plain:
-        plain.request("GET", "/health")
-        answer = plain.getresponse()
-        assert answer.status == 400 and b"ask for https://" in answer.read()
     port = free_port()
     with fleet.start("tunnel", "--limit", "h2", "--port", str(port)) as tunnel:
-        tunnel.says(f"P2P_TLS_CA={fleet.ca}")
-        assert f"is at https://127.0.0.1:{port}/dashboard" in tunnel.err
-        with contextlib.closing(fleet.connected(port)) as connection:
+        tunnel.says(f"is at http://127.0.0.1:{port}/dashboard")
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
             connection.request("GET", "/dashboard")
             assert connection.getresponse().status == 200
 

@@ -304,7 +304,7 @@ class FakeFleet:
             case "GET", ["missing-files"]:
                 return 200, {"missing": self.missing, "complete": True}
             case "GET", ["confinement"]:
-                nodes = [{"node": name, "gaps": ["kill other jobs"]} for name in self.with_gaps]
+                nodes = [{"node": name, "gaps": ["kill other jobs"], "avoided": False} for name in self.with_gaps]
                 return 200, {"enabled": True, "members": 1, "nodes": nodes}
             case "GET", ["admin", "voters"]:
                 return (200, self._table()) if self.leader else (503, {"detail": "nobody leads"})

@@ -38,7 +38,7 @@ def inside(box: Box, *, alone: bool = False) -> live.LiveBackend:
         leadership=box.leadership,
         settings=build({"node_id": box.name, "host": "127.0.0.1", "data_dir": "d", "auth_token": TOKEN}),
         cluster=SimpleNamespace(is_sole_voter=lambda: alone),
-        tls=None,
+        client_tls=None,
         peers=box.context.peers,
         token=box.context.token,
     )

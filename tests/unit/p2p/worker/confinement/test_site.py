@@ -84,7 +84,8 @@ def test_way_out_is_reported_only_while_it_exists_and_a_job_could_reach_it(monke
 def test_alert_names_the_nodes_with_a_way_out_whose_risk_no_admin_has_accepted():
     reports = {"open": ["systemd"], "accepted": ["X11"], "closed": [], "forged": "systemd"}
     trust = Trust(confined_users=frozenset({"ann"}), allowed=frozenset({"accepted"}))
-    rounds = SimpleNamespace(trust=trust, capacities=dict.fromkeys(reports, SimpleNamespace(pool="")))
+    capacity = SimpleNamespace(pool="", free=SimpleNamespace(features={CLOSED_HOST}))
+    rounds = SimpleNamespace(trust=trust, capacities=dict.fromkeys(reports, capacity))
     leader = SimpleNamespace(rounds=rounds, is_present=bool)
     (said,) = open_hosts(leader, lambda node: {"confinement": {"ways_out": reports[node]}}).values()
     assert said.startswith("on open, a member's job can leave its confinement through systemd,")
