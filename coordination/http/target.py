@@ -191,7 +191,7 @@ def with_own_token(target: Target) -> Target:
     if target.token or target.context or (own := own_token.find()) is None:
         return target
     if all(str(node.port) == own.port and is_this_machine(node.host) for node in target.nodes):
-        with suppress(SettingsError):  # a user who cannot read the file can still read from a local node
+        with suppress(SettingsError):  # a user who cannot read the file can still read a local node's status pages
             return replace(target, token=read_token({}, own.file))
     return target
 

@@ -133,7 +133,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
             if wrong_token and ASKER in request.headers and not has_workers_credential(request):
                 if problem.field != ROTATED:
                     context.cluster.refused.note(request.headers[ASKER], STRANGER)
-                elif settings.tls_ca is None:  # with an own CA, the node fetches the new token next
+                elif settings.tls_ca is None:  # otherwise the node fetches the new token next
                     context.cluster.refused.note(request.headers[ASKER], NEEDS_NEW)
             raise
 

@@ -8,7 +8,7 @@ They are access records of the kind `KIND`, by node id, which the leader writes 
     address        where it listened
     certificates   the ids (`p2p.system.tls.certificate_id`) of its certificates that are locked out
     shared         those that are not, because other nodes use them too
-    certificate    the outcome for its last certificate: "locked", "shared", "unknown", or null without an own CA
+    certificate    the outcome for its last certificate: "locked", "shared", "unknown", or null with the token's CA
 
 Requests from these nodes are rejected. None are sent to them either, because each request carries the cluster token.
 """

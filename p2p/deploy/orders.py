@@ -468,7 +468,7 @@ def _check_releases(looks: dict[str, JsonObject]) -> None:
     if in_clear := sorted(name for name, look in looks.items() if look["in_clear"]):
         raise CommandFailed(
             f"the node on {in_clear[0]} does not use TLS, so this release cannot run beside it; nothing was changed",
-            f"drain the pools, whose machines could not reconnect, and then {ALL_AT_ONCE}",
+            f"drain the pools and invited machines, which could not reconnect, and then {ALL_AT_ONCE}",
         )
 
 

@@ -63,7 +63,7 @@ def removed(call: Invocation) -> CommandResult:
     """List the nodes that are locked out.
 
     CERTIFICATE is `locked` if the node's latest certificate is rejected too, whatever id it claims. Otherwise only the
-    id is rejected: the certificate is `shared` with another node, or `unknown`, or the cluster has no TLS.
+    id is rejected: the certificate is `shared` with another node, or `unknown`, or the cluster has no CA of its own.
     """
     response = call.client().get("/admin/removed-nodes")
     rows = [

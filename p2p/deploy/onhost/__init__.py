@@ -18,7 +18,7 @@ Apart from the systemd unit and that profile, all files are in the folder DIR:
     releases/NAME/     a virtual environment; `.complete` is written last
     python/            a Python that uv installed, if the host had no suitable one
     current            a symlink to a release, replaced atomically
-    config/            cluster.yaml, token, env, resources.yaml, and with an own CA ca.pem and node.pem; all 0600
+    config/            cluster.yaml, token, env, resources.yaml, and any ca.pem and node.pem; all 0600
     fleet/             keeper.py, and `run`, which execs the node
     run/               wanted, and the lock files keeper.lock, order and installing
     data/NODE  logs/   written by the node

@@ -64,7 +64,7 @@ class PoolJoinPlan(TypedDict):
     node: str
     cluster_token: Annotated[str | None, says("for an untrusted node, its worker's credential; null without a token")]
     ca: Annotated[str | None, says("the certificates of the trusted CAs; null if the node needs no file of them")]
-    certificate: Annotated[str | None, says("the key and the certificate of trusted nodes; null without an own CA")]
+    certificate: Annotated[str | None, says("the key and the certificate of trusted nodes; null with the token's CA")]
     settings: Annotated[dict[str, Any], says("the node's settings, without those that depend on the machine")]
     managed: Annotated[list[str], says("the settings that the machine must not change")]
     resources: Annotated[dict[str, Any], says("the node's resources file")]

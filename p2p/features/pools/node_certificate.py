@@ -37,7 +37,7 @@ class JoinLeader(Protocol):
 
 
 async def usable(pool: MachinePool, leader: JoinLeader) -> str | None:
-    """The key and the certificate, or None without an own CA. Raises InvalidInput unless they are accepted now."""
+    """The key and the certificate, or None with the token's CA. Raises InvalidInput unless they are accepted."""
     settings, given = leader.cluster.settings, pool.node.get(KEY)
     if settings.tls_ca is None:
         if isinstance(given, str):
