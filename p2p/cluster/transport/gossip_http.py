@@ -37,7 +37,7 @@ CHUNK_BYTES = 64 << 10
 
 class ExchangeFailed(Exception):
     """No usable response. `status` is the HTTP status, if any. `refused` means that the connection was refused.
-    `problem` is the body of a 401 or 403."""
+    `problem` is the body of a 400, 401 or 403."""
 
     def __init__(
         self,
@@ -155,14 +155,14 @@ class Poster:
         url = f"{self._scheme}://{address}{path}"
         async with self._session.request(method, url, params=query, data=body, allow_redirects=False) as answer:
             if answer.status != 200:
-                problem = _problem(await _read(answer)) if answer.status in (401, 403) else None
+                problem = _problem(await _read(answer)) if answer.status in (400, 401, 403) else None
                 raise ExchangeFailed(f"HTTP {answer.status}", answer.status, problem=problem)
             return GossipResponse(await _read(answer), cast(TimedResponse, answer).timing)
 
 
 def _failed(error: Exception) -> ExchangeFailed:
     refused = isinstance(getattr(error, "os_error", error), ConnectionRefusedError)
-    return ExchangeFailed(describe_error(error)[:200], refused=refused)
+    return ExchangeFailed(describe_error(error)[:400], refused=refused)
 
 
 def _problem(body: bytes) -> dict[str, Any] | None:
