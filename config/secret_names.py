@@ -1,9 +1,11 @@
-"""The names and sizes of secrets, and which environment variables look like credentials. Clients and nodes share it."""
+"""The names and sizes of secrets. Clients and nodes share it."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+
+from config.credentials import is_credential
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
 NAME_RULE = "a secret's name has 1 to 64 letters, digits and _ . -, and starts with a letter or _"
@@ -15,16 +17,6 @@ VARIABLE = "P2P_SECRETS"  # in a job: its secrets as VARIABLE=NAME, separated by
 # A stored job that has credentials lists them as one more secret, so that the rules for secrets apply to it
 # (`coordination.jobs.sealing`). Neither text is valid in a submission.
 CREDENTIALS_VARIABLE, CREDENTIALS = "P2P_CREDENTIALS", "(credentials)"
-# Whole words only, because TOKENIZERS_PARALLELISM and MAX_TOKENS are not credentials.
-_CREDENTIAL = re.compile(
-    r"(^|_)(TOKEN|SECRET|PASSWD|PASS|CREDENTIALS?|(API|ACCESS|SECRET|PRIVATE|OPENAI|WANDB)_?KEY)$|PASSWORD$",
-    re.IGNORECASE,
-)
-_NOT_CREDENTIAL = re.compile(
-    r"(^|_)(BOS|EOS|PAD|UNK|SEP|CLS|MASK|FIRST|SECOND|SINGLE|PER)_(TOKEN|PASS)$", re.IGNORECASE
-)
-_URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]+@")
-_COUNT = re.compile(r"\d{1,7}")
 _RANDOM = re.compile(r"[A-Za-z0-9]{16}|\d.*\d.*\d")
 
 
@@ -52,19 +44,6 @@ def check_value(value: object) -> None:
         raise ValueError("is not UTF-8 text; encode it with base64") from None
     if size > MAX_VALUE_BYTES:
         raise ValueError(f"is larger than {MAX_VALUE_BYTES >> 10} KiB")
-
-
-def is_credential(variable: str, value: str) -> bool:
-    """Whether a variable probably holds a credential itself, and not a switch or the path of a file."""
-    return bool(_URL_WITH_PASSWORD.search(value)) or is_named_credential(variable, value)
-
-
-def is_named_credential(variable: str, value: str) -> bool:
-    """Like `is_credential`, by the variable's name alone. ``MAX_TOKEN=4096`` is a count."""
-    if variable.upper().endswith("TOKEN") and _COUNT.fullmatch(value):
-        return False
-    is_named = _CREDENTIAL.search(variable) and not _NOT_CREDENTIAL.search(variable)
-    return bool(is_named) and value.lower() not in ("", "0", "1", "true", "false") and not value.startswith(("/", "~/"))
 
 
 def may_be_value(variable: str, name: str) -> bool:

@@ -18,14 +18,17 @@ _TOKEN_IN_WORD = re.compile(r"(https?://)([^/?#:\s]+)@", re.IGNORECASE)
 def without_passwords(text: str) -> str:
     """Replaces the password of each URL in the text with ``***``. The state machine names the runs of a grid with it,
     so its result never changes. Everything else uses `config.credentials.masked_text`."""
-    return with_passwords_replaced(text, lambda password: "***", is_url=True)
+    return with_passwords_replaced(text, lambda password: "***", lambda name: "***", is_url=True)
 
 
-def with_passwords_replaced(text: str, replace: Callable[[str], str], *, is_url: bool) -> str:
-    """Unless the text `is_url` as a whole, its URLs end at white space."""
-    for pattern in (_PASSWORD, _TOKEN) if is_url else (_PASSWORD_IN_WORD, _TOKEN_IN_WORD):
-        text = pattern.sub(lambda found: f"{found[1]}{replace(found[2])}@", text)
-    return text
+def with_passwords_replaced(
+    text: str, replace: Callable[[str], str], replace_name: Callable[[str], str], *, is_url: bool
+) -> str:
+    """`replace_name` gets a user name without a password, which may be a token. Unless the text `is_url` as a whole,
+    its URLs end at white space."""
+    password, name = (_PASSWORD, _TOKEN) if is_url else (_PASSWORD_IN_WORD, _TOKEN_IN_WORD)
+    text = password.sub(lambda found: f"{found[1]}{replace(found[2])}@", text)
+    return name.sub(lambda found: f"{found[1]}{replace_name(found[2])}@", text)
 
 
 def is_of_hub(url: str) -> bool:

@@ -57,11 +57,10 @@ class _JobSealing(_Sealing):
         names = ["array_index", *(job.get("params") or ()), *(grid[0] if isinstance(grid, list) else grid)]
         super().__init__(seal, "|".join(map(re.escape, names)))
         self._in_param = self.whole if is_checked else self.quotable
-        variables = [*(job.get("env") or {}).items(), *(job.get("slurm") or {}).get("environment", {}).items()]
-        self._variables = {variable for variable in variables if credentials.is_in_variable(*variable)}
+        self._variables = {variable for variable in variables_of(job) if credentials.is_in_variable(*variable)}
         # The submitter's shell may have expanded such a variable in the command too.
-        values = {value for _, value in self._variables if credentials.may_be_masked(value)}
-        self._copied = sorted(values, key=lambda value: (-len(value), value))
+        values = {value for name, value in self._variables if not credentials.may_be_setting(name, value)}
+        self._copied = sorted(filter(credentials.may_be_masked, values), key=lambda value: (-len(value), value))
 
     def field(self, name: str, value: Any) -> Any:
         match name:
@@ -70,9 +69,9 @@ class _JobSealing(_Sealing):
             case "env_files":
                 return with_texts(value, self.whole)
             case "inputs":
-                return with_texts(value, partial(credentials.replaced_in_urls, replace=self.whole, is_url=True))
+                return with_texts(value, partial(credentials.replaced_in_text, replace=self.whole, is_url=True))
             case "params" | "grid":
-                return with_texts(value, partial(credentials.replaced_in_urls, replace=self._in_param))
+                return with_texts(value, partial(credentials.replaced_in_text, replace=self._in_param))
             case "slurm":
                 return {key: self.field("env" if key == "environment" else key, part) for key, part in value.items()}
         return with_texts(value, self._text)
@@ -84,7 +83,7 @@ class _JobSealing(_Sealing):
         for value in self._copied:
             if value in text:
                 text = text.replace(value, self.whole(value))
-        return credentials.replaced_in_urls(text, self.whole)
+        return credentials.replaced_in_text(text, self.whole)
 
 
 def sealed_fields(job: Mapping[str, Any], seal: Seal, *, is_checked: bool = True) -> dict[str, Any]:
@@ -95,14 +94,18 @@ def sealed_fields(job: Mapping[str, Any], seal: Seal, *, is_checked: bool = True
     return {field: value for field, value in found.items() if value != job[field]}
 
 
+def variables_of(job: Mapping[str, Any]) -> list[tuple[str, str]]:
+    return [*(job.get("env") or {}).items(), *(job.get("slurm") or {}).get("environment", {}).items()]
+
+
 def sealed_variable(name: str, value: str, seal: Seal) -> str:
     """The value of a variable whose job is not known yet."""
     return _Sealing(seal, _ANY_NAME).whole(value) if credentials.is_in_variable(name, value) else value
 
 
-def sealed_urls(source: str, seal: Seal) -> str:
-    """Seals the credentials of the URLs in a text that is yet to be parsed."""
-    return credentials.replaced_in_urls(source, _Sealing(seal, _ANY_NAME).quotable)
+def sealed_source(source: str, seal: Seal) -> str:
+    """Seals the tokens and the credentials of URLs in a text that is yet to be parsed."""
+    return credentials.replaced_in_text(source, _Sealing(seal, _ANY_NAME).quotable)
 
 
 def has_clear_credentials(job: Mapping[str, Any]) -> bool:

@@ -11,6 +11,7 @@ from config.credentials import MASK, masked_text, without_sealed
 from coordination.access.callers import CALLER, Role
 from coordination.jobs.sealing import FIELDS, with_texts
 
+# Wider than `config.credentials.is_credential`, because hiding a value on a page changes no job.
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
 _WITH_URLS = (*FIELDS, "error", "failure", "from", "resumed_with")
 Job = TypeVar("Job", bound=Mapping[str, Any])

@@ -55,7 +55,7 @@ def _sealed_text(text: str, seal: Seal) -> str:
         if (value := sealing.sealed_variable(name, node.value, seal)) != node.value:
             parts += [text[position:start], _rewritten(text[start : node.end_mark.index], node.value, value)]
             position = node.end_mark.index
-    return sealing.sealed_urls("".join([*parts, text[position:]]), seal)
+    return sealing.sealed_source("".join([*parts, text[position:]]), seal)
 
 
 def _rewritten(source: str, old: str, new: str) -> str:

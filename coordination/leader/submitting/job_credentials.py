@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from itertools import starmap
 
 from config import json_text, secret_names
-from config.credentials import is_in_variable
+from config.credentials import TOKEN_START, is_in_variable
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs import sealing
 from coordination.jobs.features import NODE
@@ -19,6 +20,8 @@ from coordination.leader.credential_store import Sealer
 from coordination.leader.submitting.validator import Validator
 from coordination.queue import specs
 from coordination.queue.commands import NewJob
+
+_TOKEN_START = re.compile(TOKEN_START.pattern.encode())
 
 
 async def sealed(
@@ -46,7 +49,11 @@ async def unsealed(leader: LeaderCore, id: str) -> dict[str, str]:
 
 def _may_have_credentials(job: NewJob) -> bool:
     """Saves searching the fields of most jobs."""
-    return b'"env' in job.spec or b"://" in job.spec or b".sealed" in job.spec
+    return b'"env' in job.spec or _may_have_some_in_texts(job)
+
+
+def _may_have_some_in_texts(job: NewJob) -> bool:
+    return b"://" in job.spec or b".sealed" in job.spec or _TOKEN_START.search(job.spec) is not None
 
 
 def _has_credentials(job: NewJob) -> bool:
@@ -54,7 +61,7 @@ def _has_credentials(job: NewJob) -> bool:
     if not _may_have_credentials(job):
         return False
     spec = json_text.read(job.spec)
-    if not (b"://" in job.spec or b".sealed" in job.spec or "env_files" in spec or "slurm" in spec):
+    if not (_may_have_some_in_texts(job) or "env_files" in spec or "slurm" in spec):
         return any(starmap(is_in_variable, spec.get("env", {}).items()))  # a large batch often has plain variables
     return sealing.has_clear_credentials(spec) or (b".sealed" in job.spec and bool(sealing.sealed_values(spec)))
 

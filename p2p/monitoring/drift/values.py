@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
-from config.secret_names import is_credential
+from config.credentials import is_credential
 from config.settings import ROOT, Settings
 from coordination.jobs.kinds import RETRY_FIELDS, Catalogue
 from p2p.monitoring.drift import scopes

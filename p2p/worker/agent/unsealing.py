@@ -26,10 +26,20 @@ def to_mask(spec: ClaimedSpec, clear: Mapping[str, str]) -> list[str]:
     """For a spec that is still sealed. Each line counts alone, because a `Mask` would hide shorter ones too."""
     files = set(spec.env_files.values())
     values: set[str] = set()
-    for sealed, value in clear.items():
-        for found in env_files.credentials_in(value) if sealed in files else [value]:
+    for sealed in clear.keys() - _settings(spec, clear):
+        for found in env_files.credentials_in(clear[sealed]) if sealed in files else [clear[sealed]]:
             values.update(line.strip() for text in (found, unquote(found)) for line in _LINE_BREAK.split(text))
     return sorted(filter(credentials.may_be_masked, values))
+
+
+def _settings(spec: ClaimedSpec, clear: Mapping[str, str]) -> set[str]:
+    """The sealed values that are only in variables which may be ordinary settings."""
+    settings: set[str] = set()
+    others: set[str] = set()
+    for name, text in sealing.variables_of(vars(spec)):
+        is_setting = credentials.may_be_setting(name, sealing.unsealed(text, clear))
+        (settings if is_setting else others).update(sealing.sealed_values_in(text))
+    return settings - others
 
 
 def without_sealed(job: Mapping[str, Any]) -> dict[str, Any]:

@@ -49,7 +49,7 @@ def classify(
         is_read = (name in mentioned or name.startswith(prefixes)) and not _is_of_machine(name, shell)
         if not answers.get(name, is_read):
             continue
-        if _is_credential(name, value):  # the answer may be about an older value, or another user's
+        if credentials.is_credential(name, value):  # the answer may be about an older value, or another user's
             found.credentials.append(name)
         else:
             (found.passed if name in answers or is_plain(name, value) else found.undecided).append(name)
@@ -67,7 +67,3 @@ def _is_of_machine(name: str, shell: Mapping[str, str]) -> bool:
     if name in _ALSO_SETTINGS:
         return not credentials.NUMBER.fullmatch(shell[name]) or "WORLD_SIZE" in shell
     return _OF_MACHINE.fullmatch(name) is not None
-
-
-def _is_credential(name: str, value: str) -> bool:
-    return credentials.is_in_variable(name, value) or bool(credentials.in_urls(value))

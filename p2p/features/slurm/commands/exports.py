@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from config import secret_names
+from config.credentials import is_credential
 
 KEYWORDS = ("ALL", "NONE", "NIL")
 MAX_VALUE_BYTES = 131_071  # the kernel's limit
@@ -71,7 +72,7 @@ def _is_private(name: str, value: str, environ: Mapping[str, str]) -> bool:
     own = secret_names.by_variable(filter(None, environ.get(secret_names.VARIABLE, "").split(",")))
     secrets = (environ.get(variable, "") for variable in own)
     is_copy = any(secret in value for secret in secrets if len(secret) >= secret_names.SHORTEST_MASKED)
-    return name in own or is_copy or secret_names.is_credential(name, value)
+    return name in own or is_copy or is_credential(name, value)
 
 
 def _can_be_stored(name: str, value: str) -> bool:

@@ -22,11 +22,11 @@ def write(work: Path, files: Mapping[str, str]) -> None:
 
 
 def credentials_in(content: str) -> Iterator[str]:
-    """`content` is a value of the field `env_files`."""
+    """Those that may be masked. `content` is a value of the field `env_files`."""
     from dotenv.parser import parse_stream  # most nodes never need its memory
 
     text = base64.b64decode(content).decode("utf-8-sig", errors="replace")
     for name, value, _, _ in parse_stream(io.StringIO(text)):
-        if name and value and credentials.is_in_variable(name, value):
+        if name and value and credentials.is_in_variable(name, value) and not credentials.may_be_setting(name, value):
             yield value
-    yield from credentials.in_urls(text)
+    yield from credentials.in_text(text)

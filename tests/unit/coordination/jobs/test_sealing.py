@@ -27,6 +27,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from tests.unit.coordination.jobs.test_schedules import FIRST, HOURLY, leader  # noqa: F401 - a fixture
 
 KEY = "made-up-Key-123"
+TOKEN = "hf_" + "mAdEuP" * 5
 
 
 class Recording:
@@ -56,7 +57,7 @@ def sealed(job, **options):
         ({"env": {"HF_TOKEN": KEY}, "command": ["login", f"--token={KEY}"]}, {KEY}),
         ({"env": {"DATABASE_URL": "postgres://u:p@ss%zz@db/x?sslmode=on"}}, {"p@ss%zz"}),
         ({"inputs": {"a": "https://u:1%s@h/a?X-Amz-Credential=A%2Fb&X-Goog-Signature=f0&n=1"}}, {"1%s", "A%2Fb", "f0"}),
-        ({"setup": "git clone https://t0ken@h/r && curl 'https://h/a?sv=1&sig=Zx%3D'"}, {"t0ken", "Zx%3D"}),
+        ({"setup": f"git clone https://{TOKEN}@h && curl 'https://h/a?sv=1&sig=Zx%3D'"}, {TOKEN, "Zx%3D"}),
         ({"grid": {"n": ["a"]}, "command": ["https://u:pw-{n}-{array_index}@h"]}, {"pw-", "-"}),
         ({"slurm": {"script": "psql pg://u:pw@h", "environment": {"HF_TOKEN": "t"}}}, {"pw", "t"}),
         ({"env": {"MAX_TOKEN": "4096", "EOS_TOKEN": "</s>", "RUN": "sk-learn-baseline-with-scaling"}}, set()),
@@ -88,8 +89,8 @@ def test_schedule_keeps_the_characters_that_matter_to_a_shell():
 
 def test_only_values_that_are_unlike_results_are_masked():
     env = {
-        "A_TOKEN": "eleven-char", "B_TOKEN": "twelve-chars", "C_PASSWORD": "0.123456789012",
-        "D_TOKEN": "keys/account.json", "E_SECRET": "wJalr/K7MDENG/bPxRfiCY",
+        "A_API_KEY": "eleven-char", "B_API_KEY": "twelve-chars", "C_PASSWORD": "0.123456789012",
+        "D_SECRET": "keys/account.json", "E_SECRET": "wJalr/K7MDENG/bPxRfiCY",
         "F_SECRET": "{\n  1234567890\n  one-long-line-of-it\n}",
     }  # fmt: skip
     dotenv = f"MODEL=a-long-model-name\nexport HF_TOKEN='{KEY}'\nDB=pg://u:long%21password@db\nnot a variable"
@@ -97,6 +98,59 @@ def test_only_values_that_are_unlike_results_are_masked():
     assert set(unsealing.to_mask(ClaimedSpec(stored), clear)) == {
         "twelve-chars", "wJalr/K7MDENG/bPxRfiCY", "one-long-line-of-it", KEY, "long%21password", "long!password",
     }  # fmt: skip
+
+
+def masked_values(job):
+    stored, clear = sealed(job)
+    return set(unsealing.to_mask(ClaimedSpec(stored), clear))
+
+
+def test_words_and_markers_under_an_ambiguous_name_are_not_masked():
+    env = {
+        "FORWARD_PASS": "reparameterized", "BACKWARD_PASS": "flash_attention_2", "STOP_TOKEN": "<|endoftext|>",
+        "IMAGE_TOKEN": "<|image_pad|>", "MY_TOKEN": "9f8a7b6c5d4e3f2a", "DB_PASS": "correct-horse-battery",
+    }  # fmt: skip
+    dotenv = base64.b64encode("\n".join(map("=".join, env.items())).encode()).decode()
+    for job in ({"env": env, "command": ["reparameterized"]}, {"env_files": {".env": dotenv}}):
+        assert masked_values(job) == {env["MY_TOKEN"], env["DB_PASS"]}
+    assert set(sealed({"env": {"NUM_PASS": "3", "MY_PASS": "123456"}})[1].values()) == {"123456"}
+
+
+def test_key_that_starts_with_a_slash_is_no_path():
+    key, path = "/JalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "/home/Ann/projects/experiment2/keys/cloud"[:40]
+    assert masked_values({"env": {"AWS_SECRET_ACCESS_KEY": key}}) == {key}
+    assert not sealed({"env": {"AWS_SECRET_ACCESS_KEY": path}})[1]
+
+
+def test_user_name_in_a_url_is_no_credential():
+    names = ("myorg", "jonathan-smith", "$gh_token", "jonathan.smith%40example.com")
+    urls = [f"https://{name}@host/repository" for name in names]
+    assert not sealed({"command": urls, "inputs": dict(zip("abcd", urls, strict=True))})[1]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"command": ["login", "--token", TOKEN]},
+        {"command": ["login", "{k}"], "params": {"k": TOKEN}},
+        {"command": ["true"], "env": {"HF_TOKEN": "{k}"}, "grid": {"k": [TOKEN, "b"]}},
+    ],
+)
+async def test_token_of_a_known_format_is_sealed_in_any_text(leader, store, fields):  # noqa: F811
+    ids = (await leader.dispatcher.submitter.submit([fields], batch=False, key="k", digest=""))["ids"]
+    stored = str(leader.reader.stored.find(ids[0]))
+    assert TOKEN not in stored
+    assert list((await store.unseal(None, sealing.sealed_values_in(stored))).values()) == [TOKEN]
+
+
+def test_names_that_start_like_a_token_are_not_sealed():
+    names = [
+        "hf_model_checkpoint_final",
+        "sk-learn-baseline-model",
+        "hf_internationalization",
+        "hf_run_3f9a1c2e77b0aa12",
+    ]
+    assert not sealed({"command": names})[1]
 
 
 def test_prefetch_gets_no_sealed_values():

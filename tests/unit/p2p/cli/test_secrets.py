@@ -2,7 +2,8 @@
 
 import pytest
 
-from config.secret_names import check_value, is_credential
+from config.credentials import is_credential
+from config.secret_names import check_value
 from p2p.cli.access.secret_input import value_in
 from p2p.cli.access.secrets import MOST_READ, _text_of
 from p2p.cli.submit.job_body import job_of
