@@ -29,10 +29,10 @@ def axes(words: Iterable[str]) -> dict[str, str]:
 def rows(path: Path) -> list[dict[str, str]]:
     """The runs of ``--grid-file``."""
     from config.documents import Unreadable
-    from p2p.cli.submit import grid_file
+    from p2p.cli.submit import grid_file, source_files
 
     try:
-        return grid_file.read(path, lambda note: say(f"{path}: {note}"))
+        return source_files.note(path, grid_file.read(path, lambda note: say(f"{path}: {note}")))
     except Unreadable as error:
         raise InvalidValue(error.at(path)) from None
     except OSError as error:

@@ -26,7 +26,7 @@ from coordination.jobs.received import as_batch
 from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import components, job_keys, steps
+from p2p.cli.submit import components, job_keys, source_files, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, arguments_of
 from p2p.cli.submit.job_settings import JobSettings, about_array, key_of
 from p2p.cli.submit.submission import folder_of, is_other_component, missing_file, report_reuse
@@ -81,7 +81,9 @@ def read(path: Path, flags: JobSettings | None = None) -> list[FileJob]:
 
 def as_written(path: Path) -> list[FileJob]:
     """The jobs with the keys and values that the file has. Raises Unreadable and OSError."""
-    return _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
+    jobs = _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
+    source_files.note(path, [job.body for job in jobs])
+    return jobs
 
 
 def submit(

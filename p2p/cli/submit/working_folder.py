@@ -18,7 +18,7 @@ from p2p.cli import transfers
 from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import local_files
+from p2p.cli.submit import local_files, source_files
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
 from p2p.transfer.project_manifest import ProjectManifest
@@ -114,6 +114,8 @@ class WorkingFolder(WorkingDir):
     ) -> dict[str, Any]:
         """Uploads the directory for these jobs, and returns the fields of a job that runs in it."""
         jobs = list(jobs)
+        for file in source_files.with_credentials(self.top):
+            self.withhold(file)
         if with_times and self.project is None:
             self.project = ProjectManifest({}, only_times=True)
         if warning := earlier_outputs.in_upload(self.chosen, jobs):

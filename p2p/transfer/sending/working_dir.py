@@ -53,6 +53,17 @@ class WorkingDir:
         self.env_files, others = credentials.read_env_files(self.top, self.chosen.sizes)
         self._withhold(others)
 
+    def withhold(self, file: Path) -> None:
+        """Treats this file as a credential."""
+        self._withhold(self._chosen_as(file))
+
+    def _chosen_as(self, file: Path) -> list[bytes]:
+        """The file's path in the upload, if it has one."""
+        with suppress(ValueError):
+            path = os.fsencode(file.resolve().relative_to(self.top.resolve()).as_posix())
+            return [path] if path in self.chosen.sizes else []
+        return []
+
     def _withhold(self, paths: list[bytes]) -> None:
         if found := [path for path in paths if path not in self.chosen.included]:
             self._omit(found, CREDENTIAL)
@@ -63,10 +74,7 @@ class WorkingDir:
 
     def leave_out(self, file: Path, rule: str) -> None:
         """Removes this file, unless ``.p2pignore`` includes it. `rule` explains that to a job that misses it."""
-        with suppress(ValueError):
-            path = os.fsencode(file.resolve().relative_to(self.top.resolve()).as_posix())
-            if path in self.chosen.sizes and path not in self.chosen.included:
-                self._omit([path], rule)
+        self._omit([path for path in self._chosen_as(file) if path not in self.chosen.included], rule)
 
     def leave_out_outputs(self, steps: Sequence[Mapping[str, Any]]) -> None:
         """Removes the declared outputs of the jobs that run in this directory. The node creates their directories, so
@@ -89,7 +97,7 @@ class WorkingDir:
         chosen = self.chosen
         for path in found:
             del chosen.sizes[path]
-        emptied = _emptied(map(os.fsdecode, found), chosen.sizes)
+        emptied = emptied_folders(map(os.fsdecode, found), chosen.sizes)
         chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
         chosen.files -= len(found)
 
@@ -98,7 +106,7 @@ class WorkingDir:
         """The paths that make up the tree."""
         others = set(map(os.fsencode, [*self.links, *self.env_files]))
         paths = [path for path in self.chosen.sizes if path not in others]
-        return [*paths, *map(os.fsencode, _emptied(self.env_files, paths))]
+        return [*paths, *map(os.fsencode, emptied_folders(self.env_files, paths))]
 
     def has(self, place: str) -> bool:
         """Whether a job can start there, as far as that is known before its placeholders are filled."""
@@ -130,9 +138,7 @@ class WorkingDir:
         declared outputs and links."""
         lines = [self._not_sent.line()]
         if self._withheld:
-            line = as_line(os.fsdecode(self._withheld[0]))
-            named = few([shown(path) for path in self._withheld], MAX_LISTED)
-            lines.append(f"credentials not sent: {named} (to send one, add {line} to {OWN})")
+            lines.append(credentials_notice(self._withheld))
         if self._outputs:
             line = as_line(self._outputs[0])
             lines.append(f"declared outputs not sent: {first_of(self._outputs)} (to send one, add {line} to {OWN})")
@@ -156,7 +162,12 @@ class WorkingDir:
         return {"working_dir": root, **{name: value for name, value in optional.items() if value}}
 
 
-def _emptied(removed: Iterable[str], remaining: Iterable[bytes]) -> set[str]:
+def credentials_notice(withheld: Sequence[bytes]) -> str:
+    named = few([shown(path) for path in withheld], MAX_LISTED)
+    return f"credentials not sent: {named} (to send one, add {as_line(os.fsdecode(withheld[0]))} to {OWN})"
+
+
+def emptied_folders(removed: Iterable[str], remaining: Iterable[bytes]) -> set[str]:
     """The folders of the `removed` files in which nothing remains."""
     folders = {path.rpartition("/")[0] for path in removed} - {""}
     return folders and folders - folders_above(map(os.fsdecode, remaining))
