@@ -170,6 +170,7 @@ def put(
     """Upload a file or folder under a name, which jobs can use with --input NAME.
 
     The upload becomes the newest version of the name. Only content that the cluster does not have yet is sent.
+    Credentials in a folder, such as .env and private keys, are left out unless its .p2pignore includes them.
     """
     if not path.exists():
         turned = "the path comes first: p2pctl files put PATH NAME" if Path(name).exists() else ""
@@ -177,7 +178,7 @@ def put(
     name = new_name(name)
     client = call.client()
     with transfers.sending(client) as sender:
-        upload = sender.send(path, copies=max(copies, 0))
+        upload = sender.send_named(path, copies=max(copies, 0))
         times = sender.send_times(upload, copies=max(copies, 0))
     tree, sent = upload.tree, upload.uploaded
     body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}

@@ -27,6 +27,12 @@ class OwnRules:
         verdict = None if level is None else level.says(path, name, is_folder=is_folder)
         return bool(folder and self._leaves_out_folder(folder)) if verdict is None else verdict
 
+    def include(self, path: str) -> bool:
+        """Whether a ``!`` line matches the file itself."""
+        folder, name = posixpath.split(path)
+        level = self._level(folder)
+        return level is not None and level.says(path, name, is_folder=False) is False
+
     def _read_level(self, folder: str) -> IgnoreLevel | None:
         above = self._level(posixpath.dirname(folder)) if folder else None
         prefix = f"{folder}/" if folder else ""

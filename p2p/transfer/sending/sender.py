@@ -23,14 +23,15 @@ from p2p.system.background import Background
 from p2p.system.portable import permissions
 from p2p.transfer import times
 from p2p.transfer.project_manifest import ProjectManifest
-from p2p.transfer.sending import scm_version
+from p2p.transfer.sending import credentials, scm_version
 from p2p.transfer.sending.choose import Chosen
+from p2p.transfer.sending.own_rules import OwnRules
 from p2p.transfer.sending.remembered import RememberedFolder, usual_place
 from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.sending.repository import Repository
 from p2p.transfer.sending.scan import Scanned, merged, scan
 from p2p.transfer.sending.upload import Changed, Replication, await_copies, new_bytes, upload
-from p2p.transfer.sending.working_dir import WorkingDir
+from p2p.transfer.sending.working_dir import WorkingDir, credentials_notice, emptied_folders
 from p2p.transfer.tree import Tree
 
 READS = 3  # a program may write into its folder while it submits jobs, as Optuna does
@@ -75,7 +76,7 @@ class Sender:
     def send_working_dir(self, directory: WorkingDir, confirm: Callable[[int], None]) -> dict[str, Any]:
         """Returns the fields of a job that runs in the directory. If it is larger than `LARGE_BYTES`, `confirm` is
         called with its size first, and raises an error to prevent the upload."""
-        directory.withhold_credentials(self.address().headers.get("Authorization", "").partition(" ")[2] or None)
+        directory.withhold_credentials(self._token())
         chosen, summarize = directory.chosen, self.summarize or self.info
         self._warn_all(chosen.notes)
         summarize(f"{directory.top.resolve()}: {_summary(chosen)}")
@@ -110,6 +111,26 @@ class Sender:
         if 0 < sent.uploaded < sent.tree.size and not has_holes:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
+
+    def send_named(self, path: Path, *, copies: int = 0) -> SentTree:
+        """Sends a file, or a folder without the credentials that ``.p2pignore`` does not include."""
+
+        def without_credentials(scanned: Scanned) -> Scanned:
+            sizes = {entry.path: entry.size for entry in scanned.tree.entries}
+            dotenv = (name for name, size in sizes.items() if 0 < size <= credentials.MAX_BYTES)
+            found = {*credentials.find(path, sizes, self._token()), *filter(credentials.is_dotenv, dotenv)}
+            rules = OwnRules(path)
+            if not (withheld := sorted(name for name in found if not rules.include(os.fsdecode(name)))):
+                return scanned
+            self.warn(credentials_notice(withheld))
+            kept = sizes.keys() - withheld
+            emptied = map(os.fsencode, emptied_folders(map(os.fsdecode, withheld), kept))
+            return replace(self._read(path, [*kept, *emptied], None), skipped=scanned.skipped)
+
+        return (replace(self, revise=without_credentials) if path.is_dir() else self).send(path, copies=copies)
+
+    def _token(self) -> str | None:
+        return self.address().headers.get("Authorization", "").partition(" ")[2] or None
 
     def send_times(self, sent: SentTree, *, copies: int = 0) -> str:
         """Returns the text for the modification times of an upload, or "" if it is empty. Uploads the tree that
