@@ -8,10 +8,13 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from config.credentials import comparable
+from config.secret_names import CREDENTIALS
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.features import CONFINE, TAKES_UNTRUSTED_CODE
 from coordination.jobs.lane import with_members_code
+from coordination.jobs.sealing import sealed_values
 from coordination.jobs.spelling import spelling_of
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
@@ -71,7 +74,9 @@ def with_authors(
             changed = specs.changed(jobs[n].spec, {origins.AUTHOR: author})
             marked[n] = jobs[n]._replace(spec=changed, requires=with_members_code(jobs[n].requires))
             said.add(f"it runs code of the member {author}, and may be confined; `p2pctl why` will say")
-            if names := sorted(set(spec.get("secrets", {}).values())):
+            new, old = (set(map(comparable, sealed_values(job))) for job in (spec, earlier))
+            of_author = {CREDENTIALS} if new <= old and earlier.get("user") == author else set()
+            if names := sorted(set(spec.get("secrets", {}).values()) - of_author):
                 said.add(f"the code of the member {author} gets your secrets: {first_of(names)}")
     return tuple(marked), sorted(said)[:MOST_NAMED]
 

@@ -160,8 +160,12 @@ def check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None
                 f"{earlier.id} cannot be run again, because {reason}", f"give a replacement with {flag}"
             )
     if private := list(filter(is_needed, earlier.hidden)):
-        hint = "give your own values, as in --env NAME=VALUE" if "slurm" not in private else ""
-        raise CommandFailed(f"only the owner of {earlier.id} may read {', '.join(private)}", hint)
+        files = [part for part in private if part.startswith("env_files.")]
+        remedies = ["give your own values, as in --env NAME=VALUE"] if files != private else []
+        remedies += ["upload your own copy of the folder with --working-dir DIR"] if files else []
+        named = [part.replace("env_files.", "the file ", 1) if part in files else part for part in private]
+        hint = ", and ".join(remedies) if "slurm" not in private else ""
+        raise CommandFailed(f"only the owner of {earlier.id} may read {', '.join(named)}", hint)
 
 
 def _check_params(earlier: Spec, changes: JsonObject, *bodies: JsonObject) -> None:

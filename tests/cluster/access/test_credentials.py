@@ -94,7 +94,7 @@ def test_dotenv_reaches_the_job_and_its_setup_but_no_other_member(pair: Pair, tm
     token = pair.p2pctl("cluster", "users", "add", "bob", "--role", "member").out.strip()
     said = p2pctl("fetch", job["id"], tmp_path / "copy", "--code", via=pair.leader, P2P_TOKEN=token)
     assert said.code == 0 and ".env is private" in said.err and not (tmp_path / "copy/.env").exists()
-    p2pctl("rerun", job["id"], via=pair.leader, P2P_TOKEN=token).refused(1, "only the owner", "env_files..env")
+    p2pctl("rerun", job["id"], via=pair.leader, P2P_TOKEN=token).refused(1, "read the file .env", "--working-dir DIR")
     assert pair.p2pctl("cluster", "backup", pair.folder / "later").code == 0
     assert_stored_nowhere(pair)
 
@@ -118,12 +118,11 @@ def test_grid_and_definition_pass_their_credentials_on(pair: Pair, tmp_path: Pat
     assert pair.leader.wait_for(f"{array}.1", "completed")["name"] == "url=https://u:***@host/a"
     assert pair.get(f"/jobs/{array}.1/logs") == digest(url)
 
-    (tmp_path / "code").mkdir()
-    (tmp_path / "code/.env").write_bytes(DOTENV)
+    (tmp_path / ".env").write_bytes(DOTENV)
     text = f"""kinds:
   hello:
     command: [sh, -c, 'printf %s "$0$HF_TOKEN" | sha256sum; sha256sum < .env', "https://u:{VALUE}@host"]
-    working_dir: code
+    working_dir: .
     env: {{HF_TOKEN: {VALUE}}}
 """
     (tmp_path / "jobs.yaml").write_text(text)
@@ -153,3 +152,37 @@ def test_cached_step_and_retry_survive_a_rotation_but_not_an_edit(pair: Pair) ->
     assert pair.p2pctl("retry", failing).code == 0
     wait_until(lambda: (record := pair.leader.job(failing))["attempt"] == 2 and record["state"] == "failed")
     assert pair.get(f"/jobs/{failing}/logs") == digest(VALUE)
+
+
+def test_files_that_describe_a_job_with_a_credential_are_not_uploaded(pair: Pair, tmp_path: Path) -> None:
+    job = f"command: [sh, -c, 'ls; printf %s $API_KEY | sha256sum']\nworking-dir: .\nenv: {{API_KEY: {VALUE}}}\n"
+    cases = [
+        ("job.yaml", job, ["submit", "--wait", "--file", "job.yaml"]),
+        ("p2p.yaml", job, ["run"]),
+        (
+            "runs.csv",
+            f"u\nhttps://h/?sig={VALUE}",
+            ["submit", "--working-dir", ".", "--grid-file", "runs.csv", "--", "echo", "{u}"],
+        ),
+    ]
+    for name, content, words in cases:
+        (project := tmp_path / name.replace(".", "-")).mkdir()
+        (project / name).write_text(content)
+        (project / "kept").touch()
+        said = pair.p2pctl(*words, cwd=project)
+        assert said.code == 0 and f"credentials not sent: '{name}'" in said.err, said.err
+        assert name == "runs.csv" or said.out == f"kept\n{digest(VALUE)}"
+        assert (project / name).read_text() == content
+    assert_stored_nowhere(pair)
+
+
+def test_named_folder_has_only_the_credentials_that_are_included(pair: Pair, tmp_path: Path) -> None:
+    (folder := tmp_path / "data").mkdir()
+    (folder / "conf").mkdir()
+    for name in ("conf/.env", ".netrc", "b.env", "rows.csv"):
+        (folder / name).write_text("A=1")
+    (folder / ".p2pignore").write_text("!/b.env\nrows.csv\n")
+    said = pair.p2pctl("files", "put", folder, "data")
+    assert said.code == 0 and "credentials not sent: '.netrc', 'conf/.env'" in said.err, said.err
+    assert pair.p2pctl("files", "get", "data", tmp_path / "copy").code == 0
+    assert {path.name for path in (tmp_path / "copy").rglob("*")} == {".p2pignore", "b.env", "conf", "rows.csv"}

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,6 +16,7 @@ from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
+from p2p.access.sealed_values import KeySealer
 from p2p.features.interactive.commands import reopening
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT
 from tests.unit.coordination.leader.placing.test_trust import ABLE, UNABLE, team  # noqa: F401
@@ -191,6 +193,17 @@ async def test_admin_is_told_which_secrets_the_members_code_gets(team):
     await team.send("ada", rerun_of=await team.send("ann"), secrets=["V=KEY"])
     assert "may be confined" in team.response["warnings"][0]
     assert team.response["warnings"][1:] == ["the code of the member ann gets your secrets: KEY"]
+
+
+async def test_admin_is_not_warned_about_the_members_own_credentials(team):
+    team.dispatcher.sealer = AsyncMock(return_value=KeySealer("k", b"k" * 32, b"k" * 32))
+    job = await team.send("ann", env={"API_KEY": "of ann"})
+    for value, warnings in (
+        ("of ann", []),
+        ("of ada", ["the code of the member ann gets your secrets: (credentials)"]),
+    ):
+        await team.send("ada", rerun_of=job, env={"API_KEY": value})
+        assert [line for line in team.response["warnings"] if "your secrets" in line] == warnings
 
 
 async def test_job_can_ask_to_be_confined_while_confinement_is_off(team):
