@@ -403,7 +403,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     env_files: Annotated[dict[InputPath, EnvFile], AfterValidator(small_env_files)] = job_field(
         "the contents of `.env` files in base64, by their paths in `working_dir`; they are stored encrypted, and are "
-        "in no output; `p2pctl` and `Client` set it",
+        "in no output unless `outputs` names the file itself; `p2pctl` and `Client` set it",
         dict,
         max_length=secret_names.MAX_ENV_FILES,
         is_new=True,
