@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from coordination.errors import Refused
+from coordination.http.socket_owner import ask_kernel, read_proc_net
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKNOWN, NeededPort
 from coordination.retries import QUICK
 from p2p.api.server import byte_streams
@@ -29,12 +30,16 @@ CONNECT_SECONDS = 60.0  # how long a new connection waits for the other node
 
 class Forward:
     """One port, shared by the copies of one job on this node. `on_interrupt` is awaited before a connection is reset
-    that neither program has closed."""
+    that neither program has closed. `serves` returns whether a uid may use the port."""
 
     def __init__(
-        self, connect: Callable[[NeededPort], Awaitable[ByteStream]], on_interrupt: Callable[[], Awaitable[None]]
+        self,
+        connect: Callable[[NeededPort], Awaitable[ByteStream]],
+        on_interrupt: Callable[[], Awaitable[None]],
+        serves: Callable[[int], Awaitable[bool]],
     ) -> None:
-        self._connect, self._on_interrupt = connect, on_interrupt
+        self._connect, self._on_interrupt, self._serves = connect, on_interrupt, serves
+        self._rejected: set[int] = set()  # each uid is logged once
         self._target: NeededPort | None = None
         self._listeners: dict[socket.socket, asyncio.Task[None]] = {}
         self.connections: set[asyncio.Task[Any]] = set()
@@ -82,6 +87,8 @@ class Forward:
         """Nothing is read until the component has accepted, so a failed try loses no data."""
         with local:
             set_up(local)
+            if not await self._admit(local, target):
+                return
             until = time.monotonic() + CONNECT_SECONDS
             while True:
                 stream, is_accepted = None, False
@@ -104,6 +111,35 @@ class Forward:
                 await asyncio.sleep(QUICK.pause_seconds())
                 if not (self._listeners and self.is_patient):
                     return
+
+    async def _admit(self, local: socket.socket, target: NeededPort) -> bool:
+        """Returns False for a connection that another account holds open.
+
+        A socket has no owner once its client has closed it. Its data may be the job's, and that client would never
+        learn of a loss. The data is therefore delivered, but nothing is sent back."""
+        uid = await _owner(local)
+        if uid is not None and await self._serves(uid):
+            return True
+        if uid is None or await _owner(local) is None:  # a process of the job may have exited during the check
+            with suppress(OSError):  # it was reset
+                local.shutdown(socket.SHUT_WR)
+            return True
+        if uid not in self._rejected:
+            self._rejected.add(uid)
+            log.warning(
+                "port %d of job %s rejects connections from another account (uid %d)", target.port, target.job, uid
+            )
+        return False
+
+
+async def _owner(local: socket.socket) -> int | None:
+    """The uid that holds the client's end open, or None."""
+    try:
+        ends = local.getpeername(), local.getsockname()
+    except OSError:  # it was reset
+        return None
+    found = ask_kernel(*ends) or await asyncio.to_thread(read_proc_net, *ends)
+    return found.owner if found else None
 
 
 def check_free(port: int, hosts: Iterable[str] = ("0.0.0.0", "::")) -> None:  # noqa: S104 - it does not listen

@@ -7,6 +7,7 @@ forwards, checks the ports, and only then lets attempts start. Nothing changes w
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -19,6 +20,7 @@ from coordination.errors import Refused
 from coordination.jobs.compound_fields import ComponentField
 from coordination.leader.components.readiness import MOST_PORTS, NeededPort
 from coordination.leader.leases import ComponentReport
+from coordination.retries import QUICK
 from p2p.api.server.byte_streams import ByteStream
 from p2p.features.components.forwards import LOOPBACK, Forward, check_free
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -27,11 +29,13 @@ from p2p.system.tasks import wait_for_event
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import AttemptHook
+from p2p.worker.inspection.accounts import runs_as
 from p2p.worker.inspection.ports import Port, listening
 from p2p.worker.leader_errors import NO_ANSWER
 
 REPORT_SECONDS, WAITING_SECONDS = 1.0, 0.5  # between reports, and while an attempt waits
 TAKEN_SECONDS = 5.0  # another node on this machine closes its forward well within this time
+STARTING_SECONDS = 60.0  # how long a connection waits until the node knows the processes of a new attempt
 
 JobPort = tuple[str, int]  # the id of the first component, and a port
 
@@ -44,6 +48,7 @@ class _Attempt:
     may_start: asyncio.Event = field(default_factory=asyncio.Event)
     needed: dict[JobPort, NeededPort] = field(default_factory=dict)  # from the newest response
     listens: list[Port] = field(default_factory=list)
+    accounts: set[int] = field(default_factory=set)  # the uids that it was found to run as
 
     @property
     def ports(self) -> dict[JobPort, NeededPort | None]:
@@ -68,6 +73,7 @@ class StartGate(AttemptHook):
         self._forwards: dict[JobPort, Forward] = {}
         self._taken_at: dict[JobPort, float] = {}  # monotonic
         self._changed, self._network = asyncio.Event(), ""
+        self._inspecting = asyncio.Lock()  # a burst of connections must not take all threads
 
     async def before_start(self, job: LocalJob) -> None:
         assert job.spec.component is not None
@@ -134,7 +140,9 @@ class StartGate(AttemptHook):
 
     async def _provide(self, key: JobPort, target: NeededPort | None) -> bool:
         """Returns False if the port is taken."""
-        forward = self._forwards.setdefault(key, Forward(self._connect, partial(self._on_interrupt, key)))
+        forward = self._forwards.setdefault(
+            key, Forward(self._connect, partial(self._on_interrupt, key), partial(self._serves, key))
+        )
         try:
             if target is None:
                 await forward.close()
@@ -157,6 +165,23 @@ class StartGate(AttemptHook):
 
     def _users(self, key: JobPort) -> list[_Attempt]:
         return [attempt for attempt in self._attempts.values() if key in attempt.needed and not attempt.job.ended]
+
+    async def _serves(self, key: JobPort, uid: int) -> bool:
+        """Whether `uid` is the node's, root's, or one that an attempt that needs the port runs as."""
+        if uid in (0, os.getuid()) or any(uid in attempt.accounts for attempt in self._users(key)):
+            return True
+        with suppress(Refused):
+            return await QUICK.retry_async(partial(self._find_account, key, uid), on=Refused, seconds=STARTING_SECONDS)
+        return False
+
+    async def _find_account(self, key: JobPort, uid: int) -> bool:
+        """Raises Refused if `uid` may belong to an attempt that has just started."""
+        async with self._inspecting:
+            for attempt in sorted(self._users(key), key=lambda user: user.job.pid is None):
+                if uid in attempt.accounts or await runs_as(attempt.job, uid, self._worker.runner.runner_pid):
+                    attempt.accounts.add(uid)
+                    return True
+        return False
 
     async def _on_interrupt(self, key: JobPort) -> None:
         """Returns once the leader has stopped the attempts that do not reconnect, so that they cannot exit first."""

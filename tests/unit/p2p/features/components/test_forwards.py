@@ -8,7 +8,9 @@ import os
 import random
 import socket
 import struct
-from contextlib import suppress
+import subprocess
+from contextlib import closing, suppress
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -19,8 +21,10 @@ from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKN
 from p2p.api.server.byte_streams import BROKEN, OverWebSocket
 from p2p.features.components.connections import ForwardedConnection, set_up
 from p2p.features.components.forwards import Forward, check_free
+from p2p.features.components.gate import StartGate
 from p2p.system.tasks import cancel_all
 from p2p.worker.inspection.ports import listening
+from tests.support.accounts import NOBODY, SOMEBODY, needs_root, socket_of
 from tests.support.ports import free_port
 
 SIZES = (0, 1, 4, 1_000, 65_536, (256 << 10) - 1, 256 << 10, (256 << 10) + 1, 3_000_000)
@@ -33,7 +37,7 @@ class Wire:
         self.listener = socket.create_server(("127.0.0.1", 0), backlog=100)
         self.listener.setblocking(False)
         self.target = NeededPort(free_port(), "server", "j", 1, "n", FORWARD)
-        self.forward = Forward(self.connect, self.on_interrupt)
+        self.forward = Forward(self.connect, self.on_interrupt, lambda uid: asyncio.sleep(0, True))
         self.interrupted, self.may_reset = asyncio.Event(), asyncio.Event()
         self.requests, self.refusals = [], 0
 
@@ -128,6 +132,43 @@ async def test_generated_conversations_match_a_direct_connection(wire):
     assert await outcomes(direct=False) == await outcomes(direct=True)
     await asyncio.gather(*wire.forward.connections)  # none is left open
     assert not wire.interrupted.is_set()
+
+
+@needs_root
+async def test_port_responds_only_to_the_jobs_accounts_and_delivers_what_a_closed_client_sent(wire):
+    loop, job_user = asyncio.get_running_loop(), 65532
+    worker = SimpleNamespace(allocations=SimpleNamespace(node="n"), runner=SimpleNamespace(runner_pid=None))
+    gate, key = StartGate(worker, None, wire.connect), ("j", wire.target.port)
+
+    def client_of(uid):
+        client = socket_of(uid)
+        client.connect(("127.0.0.1", wire.target.port))
+        client.setblocking(False)
+        return client
+
+    await wire.forward.close()
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=SOMEBODY) as changed, closing(changed.stdin):
+        job = SimpleNamespace(key=("j", 1), pid=changed.pid, user=SimpleNamespace(uid=job_user), ended=False)
+        job.spec = SimpleNamespace(component={"job": "j"})
+        gate.watch(job)
+        gate._attempts[job.key].needed = {key: wire.target}
+        assert await gate._provide(key, wire.target)
+        for uid in (0, job_user, SOMEBODY):
+            with client_of(uid) as client, (await loop.sock_accept(wire.listener))[0] as server:
+                server.send(b"model")
+                assert await loop.sock_recv(client, 5) == b"model"
+        for size in (1, 1 << 20):  # the larger one is still being sent after the close
+            with client_of(job_user) as client:
+                sent = client.send(bytes(size))
+            with (await loop.sock_accept(wire.listener))[0] as server:
+                assert await read_all(server) == hashlib.sha256(bytes(sent)).hexdigest()
+        with client_of(NOBODY) as client:
+            accepting = asyncio.create_task(loop.sock_accept(wire.listener))
+            reading = asyncio.create_task(read_all(client))
+            done, waiting = await asyncio.wait([accepting, reading], return_when=asyncio.FIRST_COMPLETED)
+            await cancel_all(waiting)
+        await gate.stop()
+    assert done == {reading} and reading.result() == "reset"
 
 
 async def test_writer_is_held_back_by_a_reader_that_does_not_read(wire):
