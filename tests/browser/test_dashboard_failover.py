@@ -52,7 +52,7 @@ def test_banners_report_no_leader_a_new_leader_and_an_unreachable_node(tab: Watc
     expect(lost).to_contain_text(AGED)
     expect(page.locator("body.old")).to_have_count(1)
     expect(page.locator("a.tile")).to_have_count(3)
-    expect(lost.get_by_role("link", name="n3")).to_have_attribute("href", "http://n3:8770/dashboard#/cluster")
+    expect(lost.get_by_role("link", name="n3")).to_have_attribute("href", "https://n3:8770/dashboard#/cluster")
     page.unroute("**/*", silent)
     tab.ask_again()
     expect(lost).to_have_count(0)

@@ -25,6 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from coordination.http import token_authority
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess
 from tests.support.patience import HUNG
 
@@ -245,7 +246,7 @@ def networked(
     file.chmod(0o600)
     for name, address in net.addresses.items():
         node: NodeProcess = cluster.make(name, host=address, prefix=net.prefix(name))
-        node.port = 8770
+        node.port, node.tls = 8770, token_authority.of(TOKEN).client_context()
         node.flags += ["--auth-token-file", str(file), "--advertise", node.address]
     for node in cluster.all:
         node.flags += ["--peers", cluster.peers()]

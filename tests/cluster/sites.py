@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from coordination.http import token_authority
 from tests.cluster import netns
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
@@ -46,6 +47,7 @@ def behind_nat(folder: Path, sites: Mapping[str, Sequence[str]]) -> Iterator[Nod
         stack.callback(cluster.destroy)
         cluster.token = netns.TOKEN
         hub = cluster.make("hub", "--no-worker", host=net.addresses["hub"], prefix=net.prefix("hub"))
+        hub.tls = token_authority.of(netns.TOKEN).client_context()
         hub.flags += ["--advertise", hub.address]
         flags = ["--advertise", "none", "--host", "127.0.0.1", "--peers", hub.address, "--resources", str(resources)]
         hub.start()

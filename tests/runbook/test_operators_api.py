@@ -420,7 +420,7 @@ def test_calls_use_the_token_that_the_settings_name(tmp_path: Path, monkeypatch:
     """So does the runbooks' shell, although another file is called config/token."""
     (tmp_path / "config").mkdir()
     for name in ("secret", "token"):
-        (tmp_path / "config" / name).write_text(f"made-up-{name}-for-tests")
+        (tmp_path / "config" / name).write_text(f"a-made-up-{name}-only-for-the-tests")
         (tmp_path / "config" / name).chmod(0o600)
     node = NodeProcess(tmp_path, ["--no-populate", "--no-worker", "--host", "127.0.0.1"])
     node.settings = {"auth_token_file": "config/secret", "port": node.port}

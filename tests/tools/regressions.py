@@ -207,6 +207,13 @@ FAULTS: dict[str, Fault] = {
         '"RAY_USE_TLS": "0"',
         "tests/unit/p2p/features/engines/test_security.py::test_ray_members_accept_only_certificates_of_their_attempt",
     ),
+    "a component's forwarded port serves every account": Fault(
+        "f91b35457",
+        "p2p/features/components/forwards.py",
+        "if not await self._admit(local, target):",
+        "if False:",
+        "tests/unit/p2p/features/components/test_forwards.py::test_port_responds_only_to_the_jobs_accounts_and_delivers_what_a_closed_client_sent",
+    ),
     # A fleet without an operator
     "an unfetched result is deleted for space": Fault(
         "705a1e52",

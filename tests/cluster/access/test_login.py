@@ -88,7 +88,7 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     (tmp_path / "data.txt").write_text("uploaded")
     assert "uploaded" in p2pctl("submit", "--wait", "--working-dir", ".", "--", "cat", "data.txt", cwd=tmp_path).out
     assert "ann" in run("jobs") and "n1" in run("cluster", "top", "--once")
-    assert "connections are encrypted" in run("cluster", "doctor")
+    assert "checks passed" in run("cluster", "doctor")
     assert "pending" in get_work_queue().get_stats()
     completing = {"_P2PCTL_COMPLETE": "complete_bash", "COMP_CWORD": "5"}
     run("cluster", "context", "use", "--none")

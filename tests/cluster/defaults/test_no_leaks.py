@@ -110,7 +110,7 @@ def test_stranger_at_a_peers_address_gets_no_credential(cluster, tmp_path):
 
 
 def test_another_account_reads_no_job_and_no_log(cluster):
-    job = cluster("submit", "--no-cwd", "--env", f"OPENAI={KEY}", "--", "echo", "private").id
+    job = cluster("submit", "--no-cwd", "--env", "OPENAI=short", "--", "echo", "private").id
     cluster("wait", job)
     for path in ("/jobs", f"/jobs/{job}", f"/jobs/{job}/logs", "/whoami", "/status"):
         assert status_for_other(cluster, path) == "401", path

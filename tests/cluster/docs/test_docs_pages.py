@@ -264,6 +264,7 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
         lines = []
         for command in commands:
             ours = command.replace("localhost:8770", node.address).replace("gpu-07", node.node_id).strip()
+            ours = ours.replace('"pool": "rented"', '"pool": "nightly"')
             ours = re.sub(r'"id": "\w+"', f'"id": "{job}"', ours)
             ours = re.sub(r'"ids": \["\w+"\]', f'"ids": ["{job}"]', ours)
             ours = re.sub(r'"root": "\w+"', f'"root": "{root}"', ours)

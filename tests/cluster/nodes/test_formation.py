@@ -42,8 +42,7 @@ def extra_node(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[.
         cluster.restore()
         words = [*cluster.flags, "--peers", cluster.peers(), *flags]
         made.append(NodeProcess(tmp_path / f"new-{node_id}", words, cluster.settings, node_id=node_id))
-        if token:
-            give_token(made[-1], token)
+        give_token(made[-1], token)
         return made[-1]
 
     yield make
@@ -64,7 +63,17 @@ def cluster_id(node: NodeProcess) -> str:
     return str(node.status()["cluster_id"])
 
 
-# The next two tests come before those of the shared cluster, so that only one cluster runs at a time.
+# The next three tests come before those of the shared cluster, so that only one cluster runs at a time.
+def test_node_that_restarts_without_the_token_is_told_to_use_it(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 2) as cluster:
+        without_token = list(cluster["n2"].flags)
+        node = cluster.use_token("the-secret-of-these-two-nodes-alone").start()["n2"]
+        node.kill()
+        node.flags, node.token = without_token, None
+        node.start(wait=False)
+        wait_until(lambda: "give both nodes the same token (--auth-token-file" in node.log_text)
+
+
 def test_two_clusters_never_merge_and_a_second_node_joins_as_a_learner(tmp_path: Path) -> None:
     """Two voters would tolerate no failure, and losing either one would stop the cluster."""
     with ClusterProcesses(tmp_path, 0) as nodes:
@@ -135,12 +144,6 @@ def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, extra_no
     assert "n5" not in cluster["n1"].request("GET", "/nodes")[1]["nodes"]
     for node in (other, *cluster.all):
         assert "the-secret-of" not in node.log_text
-
-
-def test_node_without_the_token_is_told_to_use_it(extra_node: Callable[..., NodeProcess]) -> None:
-    other = extra_node("n6", token="")
-    other.start(wait=False)
-    wait_until(lambda: "give all nodes the same --auth-token-file" in reason(other))
 
 
 def test_skewed_clock_is_rejected_with_a_hint(extra_node: Callable[..., NodeProcess]) -> None:
