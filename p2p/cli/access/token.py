@@ -84,7 +84,8 @@ def _places(call: Invocation, old: str) -> Places:
     """The token files and the contexts that hold the token `old`."""
     places: Places = {}
     own = own_token.find()
-    files = (call.token_file, os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"), own and own.file, USUAL_FILE)
+    files: list[Path | str | None] = [call.token_file, os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")]
+    files += [own.file if own else None, USUAL_FILE]
     for file in filter(None, files):
         with suppress(SettingsError):
             if read_token({}, file) == old:
