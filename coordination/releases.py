@@ -13,8 +13,8 @@ UPGRADE_STEP = "stop all nodes, upgrade them and their clients, and start them a
 # About a node that does not use TLS. 0.6.0 could run without it, and such a cluster cannot be upgraded node by node.
 NEEDS_TLS = "speaks_tls"  # the code with which a node rejects a plain request
 IN_CLEAR = (
-    "that node does not use TLS. Give it the cluster token. If it runs 0.6.0, drain the pools and invited machines, "
-    "and then restart all nodes together on the new release; jobs keep running (docs/operating/upgrade.md)"
+    "that node does not use TLS. Give it the cluster token. If it runs 0.6.0, drain pools and invited machines, "
+    "then upgrade and restart all nodes together; jobs keep running (docs/operating/upgrade.md)"
 )
 
 
