@@ -13,7 +13,6 @@ Host (DNS rebinding), Origin or Sec-Fetch-Site is rejected: both attacks have ru
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import os
 import weakref
@@ -27,7 +26,6 @@ from aiohttp import web
 from config import submitter
 from config.access import JOB_TOKEN_PREFIX
 from coordination.access.callers import Caller, Role, Via
-from coordination.http.socket_owner import ask_kernel, read_proc_net
 from coordination.releases import LEVEL_HEADER, PREVIOUS_LEVEL, too_old
 from coordination.wording import clock
 from p2p.access import untrusted, users
@@ -46,6 +44,7 @@ from p2p.api.server.policy import NODE, OPEN, Permission
 from p2p.cluster.lock_out import REMOVED
 from p2p.cluster.outdated_nodes import OUTDATED
 from p2p.cluster.refused_nodes import ASKER, ROTATED, UNTRUSTED
+from p2p.system.local_peers import owner_of
 from p2p.system.tls import certificate_id
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -260,15 +259,13 @@ class Gate:
         return is_local and await self._owner(request) in (os.getuid(), 0)
 
     async def _owner(self, request: web.Request) -> int | None:
-        """The uid at the other end of a connection from this machine, or None if it is unknown. Only the fallback
-        needs a thread, so the status pages respond even if a hung disk occupies all threads."""
+        """The uid at the other end of a connection from this machine, or None if it is unknown."""
         connection = request.transport
         if connection is None:
             return None
         if connection not in self._owners:
             ends = (connection.get_extra_info("peername"), connection.get_extra_info("sockname"))
-            found = (ask_kernel(*ends) or await asyncio.to_thread(read_proc_net, *ends)) if all(ends) else None
-            self._owners[connection] = found.owner if found else None
+            self._owners[connection] = await owner_of(*ends) if all(ends) else None
         return self._owners[connection]
 
 

@@ -12,12 +12,12 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from coordination.errors import Refused
-from coordination.http.socket_owner import ask_kernel, read_proc_net
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKNOWN, NeededPort
 from coordination.retries import QUICK
 from p2p.api.server import byte_streams
 from p2p.api.server.byte_streams import BROKEN, ByteStream
 from p2p.features.components.connections import ForwardedConnection, set_up
+from p2p.system.local_peers import owner_of
 from p2p.system.tasks import cancel_all, spawn
 
 log = logging.getLogger(__name__)
@@ -138,8 +138,7 @@ async def _owner(local: socket.socket) -> int | None:
         ends = local.getpeername(), local.getsockname()
     except OSError:  # it was reset
         return None
-    found = ask_kernel(*ends) or await asyncio.to_thread(read_proc_net, *ends)
-    return found.owner if found else None
+    return await owner_of(*ends)
 
 
 def check_free(port: int, hosts: Iterable[str] = ("0.0.0.0", "::")) -> None:  # noqa: S104 - it does not listen
