@@ -12,7 +12,7 @@ _ONLY_FILES = os.O_NOFOLLOW | os.O_NONBLOCK  # opening a named pipe would wait
 
 
 def open_private(path: str | Path, flags: int) -> int:
-    """An opener for `open`. The file is private afterwards, whoever has created it. Raises OSError."""
+    """An opener for `open`. The file is private afterwards, even if it already existed. Raises OSError."""
     descriptor = os.open(path, flags, 0o600)
     make_private(descriptor)
     return descriptor

@@ -12,11 +12,13 @@ NAME_RULE = "a secret's name has 1 to 64 letters, digits and _ . -, and starts w
 MAX_VALUE_BYTES = 64 << 10
 SHORTEST_MASKED = 4  # bytes, as in `p2p.runner.masking`
 MAX_PER_JOB = 16  # the kernel limits the size of a whole environment
-MAX_ENV_FILES, MAX_ENV_FILES_BYTES = 100, 256 << 10  # of one job
+MAX_ENV_FILES = 100  # of one job
+MAX_ENV_FILES_BYTES = 256 << 10  # of one job
 VARIABLE = "P2P_SECRETS"  # in a job: its secrets as VARIABLE=NAME, separated by commas
 # A stored job that has credentials lists them as one more secret, so that the rules for secrets apply to it
 # (`coordination.jobs.sealing`). Neither text is valid in a submission.
-CREDENTIALS_VARIABLE, CREDENTIALS = "P2P_CREDENTIALS", "(credentials)"
+CREDENTIALS_VARIABLE = "P2P_CREDENTIALS"
+CREDENTIALS = "(credentials)"
 _RANDOM = re.compile(r"[A-Za-z0-9]{16}|\d.*\d.*\d")
 
 

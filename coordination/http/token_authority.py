@@ -26,7 +26,7 @@ from coordination.http import issuing
 from coordination.http.endpoint import TOKEN_CA
 
 DOMAIN = ".p2p.invalid"  # RFC 2606 reserves it, so no real host has such a name
-# These certificates end with their token. Without dates, a machine with a wrong clock can still be told so.
+# These certificates end with their token. They have no dates, so a node can connect and report a peer's wrong clock.
 ALWAYS = issuing.Validity(
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC), datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC)
 )

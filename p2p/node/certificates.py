@@ -35,7 +35,8 @@ def _load(node: NodeParts) -> None:
         from p2p.access.node_tls import NodeTls  # a node without a token does not need the memory of `cryptography`
 
         names = {*host_names(settings, own_address(settings, node.port)), "127.0.0.1", "::1"}
-        contexts, why = NodeTls(node.token, settings.node_id, names, node.tls), NO_CERTIFICATE if node.tls else STRANGER
+        contexts = NodeTls(node.token, settings.node_id, names, node.tls)
+        why = NO_CERTIFICATE if node.tls else STRANGER
         contexts.on_stranger = lambda name: node.cluster.refused.note(name, why)
         node.server_tls, node.client_tls = contexts.server, contexts.client
 
