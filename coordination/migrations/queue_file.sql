@@ -75,6 +75,13 @@ CREATE TABLE IF NOT EXISTS files (
     PRIMARY KEY (name, version)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS files_by_root ON files (root);
+-- For `newest_with_tag` in coordination/queue/versions/choosing, whose queries must repeat these expressions.
+CREATE INDEX IF NOT EXISTS files_by_first_tag ON files (name, substr(tags, 1, instr(tags || ' ', ' ') - 1), version);
+CREATE INDEX IF NOT EXISTS files_by_later_tags ON files (name, substr(tags, instr(tags, ' ') + 1), version)
+    WHERE tags GLOB '* *';
+CREATE INDEX IF NOT EXISTS files_with_many_tags ON files (name, version, tags) WHERE tags GLOB '* * *';
+-- For `model_names` in coordination/reads/files/names.
+CREATE INDEX IF NOT EXISTS files_of_models ON files (name) WHERE kind = 'model' OR instr(' ' || tags || ' ', ' promoted ');
 CREATE TABLE IF NOT EXISTS outputs (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL, size INTEGER NOT NULL,
     files INTEGER NOT NULL, ok INTEGER NOT NULL, at_ms INTEGER NOT NULL,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote
 
 from coordination.jobs.values.file_names import check_name, split_version
 
@@ -44,18 +45,25 @@ class Single(NamedTuple):
     tag: str = ""
 
     @property
-    def listing(self) -> str:
-        """The name for ``GET /files/NAME``, which knows no tags."""
-        return f"{self.name}@{self.version}" if self.version else self.name
+    def path(self) -> str:
+        """The URL path that returns only this version."""
+        return f"/files/{quote(self.name)}@{self.version or quote(self.tag, safe='') or LATEST}"
+
+    @property
+    def not_found(self) -> str:
+        """The message for the user if there is no such version."""
+        if self.tag:
+            return f"no version of {self.name} has the tag {self.tag!r}"
+        text = f"{self.name}@{self.version}" if self.version else self.name
+        return f"there are no files {text!r}"
 
     def among(self, newest_first: Iterable[Listed]) -> Listed:
-        """Raises LookupError with a message for the user."""
+        """Release 0.6.0 responds with 404 to a `path` without a number, but lists all versions of a name at once. This
+        finds the version in such a list. Raises LookupError with a message for the user."""
         for listed in newest_first:
             if self.version in (0, listed["version"]) and (not self.tag or self.tag in listed["tags"]):
                 return listed
-        if self.tag:
-            raise LookupError(f"no version of {self.name} has the tag {self.tag!r}")
-        raise LookupError(f"there are no files {self.listing!r}")
+        raise LookupError(self.not_found)
 
 
 def parse_single(text: str) -> Single:

@@ -25,7 +25,12 @@ _BETWEEN = (
     f"SELECT version, root, {file_times.OF_VERSION}, tags FROM files "  # noqa: S608 - a constant
     "WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version"
 )
-_HAS_TAG = "instr(' ' || tags || ' ', ' ' || ? || ' ')"
+# Together, these indexes cover every tag of a version. Only the last one is scanned.
+_TAG_SEARCHES = {
+    "files_by_first_tag": "substr(tags, 1, instr(tags || ' ', ' ') - 1) = ?",
+    "files_by_later_tags": "tags GLOB '* *' AND substr(tags, instr(tags, ' ') + 1) = ?",
+    "files_with_many_tags": "tags GLOB '* * *' AND instr(' ' || tags || ' ', ' ' || ? || ' ')",
+}
 _NOTE = (
     "INSERT INTO readings VALUES (?,?,?,?,?) "
     "ON CONFLICT (seq, name, first, last) DO UPDATE SET held_root = max(held_root, excluded.held_root)"
@@ -54,16 +59,24 @@ def select(run: RunStatement, name: str, form: str, now_ms: int, used: int = 0) 
     elif (age_ms := choices.window_ms(form)) is not None:
         rows = run(f"{_VERSIONS} AND at_ms >= ?", (name, now_ms - age_ms))
     elif choices.is_tag(form):
-        rows = run(f"{_VERSIONS} AND {_HAS_TAG} ORDER BY version DESC LIMIT 1", (name, form))
+        tagged = newest_with_tag(run, name, form)
+        return [] if tagged is None else [tagged]
     else:
         rows = run(f"{_VERSIONS} ORDER BY version DESC LIMIT ?", (name, choices.window_count(form) or 1))
     return sorted(version for (version,) in rows.fetchall())
 
 
-def newest_with_tag(run: RunStatement, name: str, tag: str, first: int) -> int | None:
-    """Searches only the versions from `first` on."""
-    query = f"{_VERSIONS} AND version >= ? AND {_HAS_TAG} ORDER BY version DESC LIMIT 1"
-    return next((version for (version,) in run(query, (name, first, tag)).fetchall()), None)
+def newest_with_tag(run: RunStatement, name: str, tag: str, first: int = 0) -> int | None:
+    """Searches the versions from `first` on. The cost grows only with the newer ones that have three or more tags."""
+    newest = None
+    for index, has_tag in _TAG_SEARCHES.items():
+        query = (
+            f"SELECT version FROM files INDEXED BY {index} "  # noqa: S608 - constants
+            f"WHERE name = ? AND version >= ? AND {has_tag} ORDER BY version DESC LIMIT 1"
+        )
+        for (version,) in run(query, (name, newest or first, tag)).fetchall():
+            newest = version
+    return newest
 
 
 def choose(run: RunStatement, seq: int, given: Input, now_ms: int, used: int) -> Chosen:

@@ -141,6 +141,30 @@ class SavedBy(NamedTuple):
 _ANY_VERSION = 1 << 62
 _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
 _WITH_TIMES = f"{_COLUMNS}, {file_times.OF_VERSION}"
+# The next two queries jump from name to name in an index. GROUP BY or DISTINCT would visit every version.
+_NEWEST_OF_NAMES = f"""
+    WITH RECURSIVE names (listed) AS (
+        SELECT min(name) FROM files WHERE name >= :first
+        UNION ALL
+        SELECT (SELECT min(name) FROM files WHERE name > listed) FROM names
+        WHERE substr(listed, 1, length(:prefix)) = :prefix LIMIT :limit
+    )
+    SELECT {_COLUMNS} FROM names CROSS JOIN files
+    ON name = listed AND version = (SELECT max(version) FROM files WHERE name = listed)
+    WHERE substr(listed, 1, length(:prefix)) = :prefix ORDER BY listed
+"""  # noqa: S608 - a constant
+_MODEL_NAMES = f"""
+    WITH RECURSIVE names (listed) AS (
+        SELECT ''
+        UNION ALL
+        SELECT (
+            SELECT name FROM files INDEXED BY files_of_models
+            WHERE name > listed AND (kind = 'model' OR instr(' ' || tags || ' ', ' {choices.PROMOTED} '))
+            ORDER BY name LIMIT 1
+        ) FROM names WHERE listed IS NOT NULL
+    )
+    SELECT listed FROM names WHERE listed > '' LIMIT 1000
+"""  # noqa: S608 - a constant
 _REFERENCES = f"SELECT 1 FROM {TREE_REFS} WHERE root = e.value"  # noqa: S608 - a constant
 # A name that asks for a single copy must not take the second one from another owner of the same content.
 _COPIES = (
@@ -170,10 +194,10 @@ class FileReads:
         self.targets = partial(file_usage.targets, run)
         self.logs_of = partial(log_table.of_attempt, run)
 
-    def versions(self, name: str) -> list[NameVersion]:
-        """All versions of a name, the newest first."""
-        rows = self._run(f"SELECT {_WITH_TIMES} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
-        return [NameVersion(*row) for row in rows]
+    def versions(self, name: str, *, before: int | None = None, limit: int = -1) -> list[NameVersion]:
+        """A page of the versions of a name with numbers below `before`, the newest first. By default, all of them."""
+        query = f"SELECT {_WITH_TIMES} FROM files WHERE name = ? AND version < ? ORDER BY version DESC LIMIT ?"  # noqa: S608
+        return [NameVersion(*row) for row in self._run(query, (name, before or _ANY_VERSION, limit))]
 
     def users_of(self, names: Iterable[str]) -> dict[str, str]:
         """The owners of those names that have one."""
@@ -216,26 +240,24 @@ class FileReads:
 
     def newest(self, *, after: str = "", prefix: str = "", limit: int = 1_000) -> list[NameVersion]:
         """The newest version of each name with this prefix, sorted by name and starting after `after`."""
-        rows = self._run(
-            f"SELECT {_COLUMNS}, max(version) FROM files "  # noqa: S608 - a constant
-            "WHERE name > ? AND substr(name, 1, length(?)) = ? GROUP BY name ORDER BY name LIMIT ?",
-            (after, prefix, prefix, limit),
-        )
-        return [NameVersion(*row[:-1]) for row in rows]
+        first = max(prefix, after + " ")  # a space sorts before every character of a name
+        rows = self._run(_NEWEST_OF_NAMES, {"first": first, "prefix": prefix, "limit": limit})
+        return [NameVersion(*row) for row in rows]
 
     def model_names(self) -> list[str]:
         """The first thousand names that have a version of the category ``model``, or with the tag ``promoted``."""
-        query = "SELECT DISTINCT name FROM files WHERE kind = 'model' OR instr(' ' || tags || ' ', ?) LIMIT 1000"
-        return [name for (name,) in self._run(query, (f" {choices.PROMOTED} ",))]
+        return [name for (name,) in self._run(_MODEL_NAMES, ())]
 
-    def find(self, name: str, version: int) -> NameVersion | None:
-        """A version of a name; 0: the newest."""
+    def find(self, name: str, version: int, tag: str = "") -> NameVersion | None:
+        """One version of a name, as in `choices.Single`: by its number, the newest with a tag, or else the newest."""
+        if tag:
+            tagged = choosing.newest_with_tag(self._run, name, tag)
+            return None if tagged is None else self.find(name, tagged)
         found = self.newest_up_to(name, version or _ANY_VERSION)
         return found if found is not None and version in (0, found.version) else None
 
     def newest_up_to(self, name: str, version: int) -> NameVersion | None:
-        query = f"SELECT {_WITH_TIMES} FROM files WHERE name = ? AND version <= ? ORDER BY version DESC LIMIT 1"  # noqa: S608
-        return next((NameVersion(*row) for row in self._run(query, (name, version)).fetchall()), None)
+        return next(iter(self.versions(name, before=version + 1, limit=1)), None)
 
     def select(self, name: str, form: str, now_ms: int) -> list[int]:
         """See `choosing.select`."""

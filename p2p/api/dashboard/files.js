@@ -1,4 +1,4 @@
-// The Files page: the newest version of each name with its size and nodes, or all versions of one name.
+// The Files page: the newest version of each name with its size and nodes, or a page of the versions of one name.
 
 import { h, list, place, say, table, warningBanner } from "./dom.js";
 import { ago, bytes, count, exact, plural, shell } from "./format.js";
@@ -12,13 +12,17 @@ export function where(nodes) {
   return nodes.length ? `${plural(nodes.length, "node")}: ${nodes.slice(0, 5).join(", ")}${nodes.length > 5 ? ", …" : ""}` : "no node";
 }
 
-export function mount(root, { id }) {
+export function mount(root, { id, query }) {
   const ending = new AbortController();
   const told = h("span", { class: "dim" });
   const trouble = warningBanner();
   const filter = h("input", { type: "search", placeholder: "name, kind, tag…", "aria-label": "Filter the files", "data-search": true, autocomplete: "off", hidden: true, oninput: () => draw() });
   const rows = table(id ? `Versions of ${id}` : "Files by name", [[id ? "Version" : "Name", null], ["Size", "n"], ["Files", "n extra"], ["Kind, tags", "extra"], ["On", null], ["When", "n extra"]]);
   const show = list(rows.body, (file) => `${file.name}@${file.version}`, () => row(id));
+  const here = `#/files/${encodeURIComponent(id ?? "")}`;
+  const first = h("a", { href: here, hidden: true }, "Newest");
+  const older = h("a", { class: "push", hidden: true }, "Older versions");
+  let cursor = query.get("cursor");
   let known = [];
   rows.node.hidden = true;
   place(root, [
@@ -26,10 +30,11 @@ export function mount(root, { id }) {
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, id ?? "Files"), told, h("span", { class: "push" }), filter),
     trouble,
     h("section", { class: "card", "aria-label": "Files" }, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${shell([id])} downloads it.` : "p2pctl files put FOLDER NAME uploads files under a name that jobs can use as an input.")),
+    id ? h("nav", { class: "row", "aria-label": "Pages of versions" }, first, older) : null,
   ]);
   say(told, "Asking…");
   const path = id ? `/files/${id.split("/").map(encodeURIComponent).join("/")}` : `/files?limit=${MOST}`;
-  const asked = source({ name: "The files", path: () => orStale(path), draw, trouble, signal: ending.signal });
+  const asked = source({ name: "The files", path: () => orStale(id && cursor ? `${path}?${new URLSearchParams({ cursor })}` : path), draw, trouble, signal: ending.signal });
 
   function draw(body) {
     known = body ? (body.versions ?? body.files) : known;
@@ -38,10 +43,18 @@ export function mount(root, { id }) {
     show(wanted);
     rows.node.hidden = !known.length;
     filter.hidden = Boolean(id) || !known.length;
-    say(told, `${id ? plural(known.length, "version") : plural(known.length, "name")}${known.length === MOST ? ", or more: p2pctl files list PREFIX" : ""}${wanted.length < known.length ? ` · ${count(wanted.length)} match` : ""}`);
+    first.hidden = !cursor;
+    older.hidden = !body?.cursor;
+    older.setAttribute("href", `${here}?cursor=${body?.cursor}`);
+    say(told, `${id ? plural(known.length, "version") : plural(known.length, "name")}${body?.cursor || (id && cursor) ? " on this page" : ""}${!id && known.length === MOST ? ", or more: p2pctl files list PREFIX" : ""}${wanted.length < known.length ? ` · ${count(wanted.length)} match` : ""}`);
   }
 
-  return { update: asked.look, stop: () => ending.abort() };
+  function turn(next) {
+    cursor = next.get("cursor");
+    asked.reset();
+  }
+
+  return { update: asked.look, turn, stop: () => ending.abort() };
 }
 
 function row(id) {

@@ -14,7 +14,7 @@ import typer
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.wording import files_of, size_of
-from p2p.cli import transfers
+from p2p.cli import transfers, versions
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing, option
 from p2p.cli.client import CliClient
 from p2p.cli.commands.space import freed_lines, usage
@@ -32,6 +32,9 @@ MOST_COMPARED = 100  # versions that a folder of unknown origin is compared with
 Name = Annotated[
     str,
     argument("NAME", "Name in the cluster, such as models/best, or one version of it, such as models/best@3.", a_file),
+]
+NameOrTag = Annotated[
+    str, argument("NAME", "Name in the cluster, such as models/best, models/best@3 or models/best@TAG.", a_file)
 ]
 NEWEST = ("latest", "newest")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
@@ -115,9 +118,14 @@ command(app, "usage")(usage)
 
 
 @command(app, "show")
-def show(call: Invocation, name: Name) -> CommandResult:
-    """Show the versions of a named file, with their sizes, tags and nodes, and the job and versions that made each."""
-    response = _versions(call.client(), name)
+def show(
+    call: Invocation,
+    name: NameOrTag,
+    limit: Annotated[int, option("--limit", "N", "Maximum number of rows (0: no limit).", min=0)] = 100,
+) -> CommandResult:
+    """Show the newest versions of a name, with their sizes, tags and nodes, and the job and versions that made each."""
+    client = call.client()
+    response = _one_version(client, name) if "@" in name else versions.read_newest(client, read_name(name)[0], limit)
     rows = [
         (
             f"{version['name']}@{version['version']}",
@@ -136,6 +144,8 @@ def show(call: Invocation, name: Name) -> CommandResult:
     head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "FROM")
     table = Table(head, rows, wide=("TAGS", "ON", "FROM"), spare=("KIND", "COPIES", "AGE"))
     has_lineage = any("made_by" in version for version in response["versions"])
+    if response.get("cursor"):
+        say(f"these are the newest {len(rows):,} versions; --limit N shows more, and --limit 0 shows all")
     return CommandResult(response, [table if has_lineage else table.without({"JOB", "FROM"})])
 
 
@@ -148,13 +158,6 @@ def _made_from(version: JsonObject) -> str:
         if read.get("job") or read["versions"]
     )
     return ", ".join(shown) or "-"
-
-
-def _versions(client: CliClient, text: str) -> JsonObject:
-    """The versions of NAME, or only the one that NAME@VERSION selects. Raises Usage."""
-    name, version, wants_newest = read_name(text)
-    response = client.read(f"/files/{quote(f'{name}@{version}' if version else name)}")
-    return {**response, "versions": response["versions"][:1]} if wants_newest else response
 
 
 @command(app, "put")
@@ -194,10 +197,7 @@ def put(
 @command(app, "get")
 def get(
     call: Invocation,
-    name: Annotated[
-        str,
-        argument("NAME", "Name in the cluster, such as models/best, models/best@3 or models/best@TAG.", a_file),
-    ],
+    name: NameOrTag,
     target: Annotated[
         Path | None, argument("[PATH]", "Destination (default: a new file or folder in the current directory).")
     ] = None,
@@ -209,7 +209,7 @@ def get(
     deleted. If one is in the way, nothing is changed, and the exit code is 1.
     """
     client = call.client()
-    found = _one_version(client, name)
+    (found,) = _one_version(client, name)["versions"]
     last = found["name"].rpartition("/")[2]
     target = target or Path(last)
     wanted = WantedTrees(
@@ -240,21 +240,20 @@ def _roots(client: CliClient, wanted: JsonObject, target: Path) -> list[str]:
     if target.is_dir() and not any(target.iterdir()):
         return []
     times = target.lstat().st_mtime, time.time()
-    versions = client.read(f"/files/{quote(wanted['name'])}")["versions"]
-    versions.sort(key=lambda version: min(abs(version["created_at"] - at) for at in times))
-    return list(dict.fromkeys(version["root"] for version in (wanted, *versions)))[:MOST_COMPARED]
+    nearby = versions.newest_and_around(client, wanted["name"], times[0], MOST_COMPARED)
+    nearby.sort(key=lambda version: min(abs(version["created_at"] - at) for at in times))
+    return list(dict.fromkeys(version["root"] for version in (wanted, *nearby)))[:MOST_COMPARED]
 
 
 def _one_version(client: CliClient, text: str) -> JsonObject:
-    """The version that NAME, NAME@VERSION or NAME@TAG selects. Raises Usage."""
+    """A listing of only the version that NAME, NAME@VERSION or NAME@TAG selects. Raises Usage."""
     name, at, form = text.partition("@")
     try:
         wanted = choices.parse_single(read_name(name)[0] + at + form)
     except ValueError as error:
         raise Usage(f"NAME: {error}", "list the names with p2pctl files") from None
-    versions: list[JsonObject] = client.read(f"/files/{quote(wanted.listing)}")["versions"]
     try:
-        return wanted.among(versions)
+        return versions.read_one(client, wanted)
     except LookupError as error:
         raise Usage(f"NAME: {error}", f"list the tags with p2pctl files show {wanted.name}") from None
 
@@ -265,7 +264,7 @@ def drop(call: Invocation, name: Name) -> CommandResult:
     client = call.client()
     base, version, wants_newest = read_name(name)
     if wants_newest:
-        version = _versions(client, name)["versions"][0]["version"]
+        version = _one_version(client, name)["versions"][0]["version"]
     response = client.delete(f"/files/{quote(f'{base}@{version}' if version else base)}")
     count = response["dropped"]
     which = f"version {version}" if version else f"{count} version{'s' * (count != 1)}"

@@ -15,11 +15,12 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from coordination.http.endpoint import JsonObject
-from coordination.jobs.values.choices import PROMOTED
+from coordination.jobs.values.choices import PROMOTED, Single
 from coordination.wording import size_of
 from p2p.cli.client import CliClient, ask_until
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.terminal import Bar
+from p2p.cli.versions import read_newest, read_one
 from p2p.system.errors import CliError, Usage
 
 KIND = "model"
@@ -66,18 +67,21 @@ def nodes_of(client: CliClient, named: Collection[str]) -> dict[str, str]:
 def versions_of(client: CliClient, names: Iterable[str]) -> Iterator[list[Model]]:
     """All versions of each name, or of all models, newest first. Raises Failed for an unknown name."""
     for name in names or _all_names(client):
-        found = client.read(f"/files/{quote(name)}")["versions"]
-        yield [
-            Model(
-                version["name"],
-                version["version"],
-                version["root"],
-                version["size"],
-                tuple(version["tags"]),
-                frozenset(version["nodes"]),
-            )
-            for version in found
-        ]
+        yield [_model(version) for version in read_newest(client, name)["versions"]]
+
+
+def _model(version: JsonObject) -> Model:
+    tags, nodes = tuple(version["tags"]), frozenset(version["nodes"])
+    return Model(version["name"], version["version"], version["root"], version["size"], tags, nodes)
+
+
+def _current(client: CliClient, name: str) -> Model:
+    """As `best`, without listing all versions."""
+    try:
+        response = read_one(client, Single(name, tag=PROMOTED))
+    except LookupError:
+        response = read_one(client, Single(name))
+    return _model(response["versions"][0])
 
 
 def _all_names(client: CliClient) -> Iterator[str]:
@@ -94,7 +98,7 @@ def best(versions: Sequence[Model]) -> Model:
 
 def promoted(client: CliClient, names: Sequence[str]) -> list[Model]:
     """The current version of each name. Without names, select the promoted models, or all if none is promoted."""
-    found = [best(versions) for versions in versions_of(client, names)]
+    found = [_current(client, name) for name in names or _all_names(client)]
     chosen = found if names else [model for model in found if PROMOTED in model.tags] or found
     until = time.monotonic() + REPORT_SECONDS
     while not all(model.nodes for model in chosen) and time.monotonic() < until:

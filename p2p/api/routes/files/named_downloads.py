@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import NamedTuple
-from urllib.parse import parse_qsl, quote
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl
 
 from aiohttp import web
 
@@ -18,6 +18,7 @@ from coordination.http.link import BYTES
 from coordination.jobs.values import choices
 from coordination.reads.files.names import FileVersion
 from p2p.api.routes.files.downloads import ByteSpan, describe, find
+from p2p.api.routes.files.names import find_version, wanted_version
 from p2p.api.routes.files.outputs import IF_RANGE, RANGE
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import ProblemError
@@ -83,10 +84,7 @@ async def download(request: web.Request) -> web.StreamResponse:
     `If-Range`, because the newest version may have changed.
     """
     node_context = context(request)
-    try:
-        wanted = choices.parse_single(request.match_info["name"])
-    except ValueError as error:
-        raise Refused(404, str(error), field="name") from None
+    wanted = wanted_version(request)
     version = await _find_version(node_context, wanted)
     label = f"{version['name']}@{version['version']}"
     try:
@@ -113,17 +111,24 @@ async def download(request: web.Request) -> web.StreamResponse:
 async def _find_version(node_context: Context, wanted: choices.Single) -> FileVersion:
     """Asks the leader, or this node's copy if there is no leader. Raises Refused (404, 503)."""
     try:
-        listed = await from_leader(node_context, f"/files/{quote(wanted.listing)}")
+        listed = await _ask_leader(node_context, wanted)
     except PeerRefused as error:
         raise Refused(404, error.detail, field="name") from None
     if listed is None:
-        stored = await node_context.dispatcher.ask(lambda reader: reader.files.versions(wanted.name))
-        listed = {"versions": (version.as_json(None, []) for version in stored)}
+        return (await find_version(node_context, wanted)).as_json(None, [])
     try:
         found: FileVersion = wanted.among(listed["versions"])
     except LookupError as error:
         raise Refused(404, str(error), field="name") from None
     return found
+
+
+async def _ask_leader(node_context: Context, wanted: choices.Single) -> dict[str, Any] | None:
+    """See `from_leader`."""
+    try:
+        return await from_leader(node_context, wanted.path)
+    except PeerRefused:
+        return await from_leader(node_context, f"/files/{wanted.name}")  # for release 0.6.0; see `Single.among`
 
 
 async def _open(node_context: Context, root: str) -> TreeReader:

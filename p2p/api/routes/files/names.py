@@ -15,7 +15,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
 from coordination.jobs.records import MissingTree
 from coordination.jobs.training_loops import name_of
-from coordination.jobs.values import file_times
+from coordination.jobs.values import choices, file_times
 from coordination.jobs.values.file_names import NAME as FILE_NAME
 from coordination.jobs.values.file_names import check_name, split_version
 from coordination.leader.files.lost import LOST
@@ -40,9 +40,19 @@ routes = Routes(tag="files")
 NAME = {
     "name": ("a name such as models/best, or one version such as models/best@3", {"type": "string", "minLength": 1})
 }
+READ_NAME = {
+    "name": (
+        "a name such as models/best, or one version: models/best@3, models/best@latest or models/best@TAG",
+        {"type": "string", "minLength": 1},
+    )
+}
 PREFIX = string("prefix", "only names with this prefix")
 AFTER = string("after", "the last name of the previous page")
 LIMIT = integer("limit", "maximum number of names", least=1, most=1_000, default=1_000)
+VERSION_LIMIT = integer("limit", "maximum number of versions", least=1, most=1_000, default=100)
+CURSOR = integer(
+    "cursor", "only versions with a lower number; the `cursor` of the previous page", least=1, most=1 << 60
+)
 MOST_BYTES = 1 << 60
 _NAME = Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"})
 EXAMPLE = {"name": "models/best", "root": "5f" * 32, "size": 48_000_000, "files": 3, "kind": "model"}
@@ -80,10 +90,11 @@ class FileList(TypedDict):
 
 
 class FileVersions(TypedDict):
-    """The versions of a name, newest first."""
+    """A page of the versions of a name, newest first."""
 
     name: str
     versions: list[FileVersion]
+    cursor: Annotated[int | None, says("pass it as `cursor` for older versions; null on the last page")]
     as_of: AsOf
 
 
@@ -126,17 +137,43 @@ async def listing(request: web.Request) -> Json[FileList]:
 
 
 @routes.get("/files/{name:.+}", Policy(VIEWER))
-@operation("getFiles", fresh(), query=FRESHNESS, path=NAME, problems=(404,))
+@operation("getFiles", fresh(), query=(VERSION_LIMIT, CURSOR, *FRESHNESS), path=READ_NAME, problems=(404,))
 async def one(request: web.Request) -> Json[FileVersions]:
-    """Lists the versions of a name, newest first."""
+    """Lists the versions of a name in pages, newest first. With `@`, the list has only that version."""
     node_context = context(request)
-    name, version = _named(request)
+    wanted = wanted_version(request)
     as_of = await node_context.read_point(request)
-    found = await node_context.dispatcher.ask(lambda reader: reader.files.versions(name))
-    found = [named for named in found if version in (0, named.version)]
-    if not found:
-        raise Refused(404, f"there are no files {request.match_info['name'][:200]!r}", field="name")
-    return answer(request, {"name": name, "versions": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
+    found, cursor = [await find_version(node_context, wanted)], None
+    if "@" not in request.match_info["name"]:
+        found, cursor = await _page(node_context, wanted.name, CURSOR.of(request), VERSION_LIMIT.of(request))
+    versions = await _shown(node_context, found)
+    return answer(request, {"name": wanted.name, "versions": versions, "cursor": cursor, "as_of": as_of}, as_of=as_of)
+
+
+def wanted_version(request: web.Request) -> choices.Single:
+    """Parses the name in the path, which may have a number, a tag or ``latest``. Raises Refused (404)."""
+    try:
+        return choices.parse_single(request.match_info["name"])
+    except ValueError as error:
+        raise Refused(404, str(error), field="name") from None
+
+
+async def find_version(node_context: Context, wanted: choices.Single) -> NameVersion:
+    """Reads this node's copy of the queue. Raises Refused (404)."""
+    found = await node_context.dispatcher.ask(lambda reader: reader.files.find(*wanted))
+    if found is None:
+        raise Refused(404, wanted.not_found, field="name")
+    return found
+
+
+async def _page(
+    node_context: Context, name: str, before: int | None, limit: int
+) -> tuple[list[NameVersion], int | None]:
+    """Returns the versions, and the cursor of the next page if there is one."""
+    found = await node_context.dispatcher.ask(
+        lambda reader: reader.files.versions(name, before=before, limit=limit + 1)
+    )
+    return found[:limit], found[limit - 1].version if len(found) > limit else None
 
 
 async def _shown(node_context: Context, found: list[NameVersion]) -> list[FileVersion]:
@@ -224,9 +261,11 @@ async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     node_context = context(request)
     name, version = _named(request)
     dispatcher = node_context.dispatcher
-    versions = await dispatcher.ask(lambda reader: reader.files.versions(name))
+    versions = await dispatcher.ask(
+        lambda reader: [reader.files.find(name, version)] if version else [*reader.files.versions(name)]
+    )
     dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version, **_acting(), by_hand=True))
-    roots = [candidate.root for candidate in versions if not version or candidate.version == version]
+    roots = [candidate.root for candidate in versions if candidate is not None]
     needed = set[str]()
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
         needed = await node_context.files.leader.needed_files(roots)

@@ -69,8 +69,8 @@ class FakeNode(ThreadingHTTPServer):
                 return json.dumps({"jobs": runs, "cursor": None}).encode()
             case ["files", text]:
                 name, _, number = unquote(text).partition("@")
-                versions = [found for found in self.names[name] if number in ("", str(found["version"]))]
-                return json.dumps({"versions": versions}).encode()
+                versions = [found for found in self.names[name] if number in ("", "latest", str(found["version"]))]
+                return json.dumps({"versions": versions[:1] if number else versions}).encode()
             case ["jobs", id]:
                 return json.dumps(self.records[id]).encode()
         raise KeyError(path)
