@@ -248,6 +248,21 @@ def test_job_without_progress_or_result_has_curves(
     expect(tab.go(f"#/jobs/{job}").get_by_role("region", name="Curves").locator("figure")).to_contain_text("val")
 
 
+def test_versions_of_a_name_have_pages(tab: Watched, node: NodeProcess) -> None:
+    jobs = [node.submit(command=["sh", "-c", f"printf {digit} > $P2P_OUTPUT_DIR/f"]) for digit in (0, 1)]
+    roots = [node.wait_for(job, "completed")["outputs"][0]["root"] for job in jobs]
+    for number in range(101):
+        node.request("POST", "/files", {"name": "many/x", "root": roots[number % 2], "size": 1, "files": 1})
+    page = tab.go("#/files/many%2Fx")
+    expect(page.get_by_role("rowheader")).to_have_count(100)
+    page.get_by_role("link", name="Older versions").click()
+    expect(page.get_by_role("rowheader")).to_have_text(["1"])
+    expect(page.get_by_role("link", name="Older versions")).to_be_hidden()
+    page.get_by_role("link", name="Newest").click()
+    expect(page.get_by_role("rowheader")).to_have_count(100)
+    node.request("DELETE", "/files/many/x")
+
+
 def test_output_files_are_listed_and_downloaded(tab: Watched, node: NodeProcess) -> None:
     line = 'mkdir $P2P_OUTPUT_DIR/d; printf weights > "$P2P_OUTPUT_DIR/d/$1"'
     job = node.submit(command=["sh", "-c", line, "sh", IMAGE])

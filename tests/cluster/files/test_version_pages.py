@@ -63,4 +63,4 @@ def test_folder_of_unknown_origin_is_recognized_as_a_version_beyond_the_first_pa
     created_at = node.request("GET", "/files/many@1")[1]["versions"][0]["created_at"]
     os.utime(tmp_path, (created_at, created_at))
     said = p2pctl("files", "get", "many", tmp_path, via=node)
-    assert (said.code, os.listdir(tmp_path)) == (0, ["even"])
+    assert (said.code, [path.name for path in tmp_path.iterdir()]) == (0, ["even"])

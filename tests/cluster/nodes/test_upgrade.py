@@ -12,6 +12,7 @@ import psutil
 from coordination.http.endpoint import tls_context
 from coordination.releases import IN_CLEAR, too_old
 from tests.support.certificates import Authority
+from tests.support.cli import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, queue_of, wait_until
 from tests.support.platforms.builds import PREVIOUS_RELEASE, TOO_OLD_RELEASE, node_prefix
 from tests.support.secured import TOKEN
@@ -74,6 +75,25 @@ def test_learning_fleet_of_the_previous_release_is_upgraded_node_by_node(tmp_pat
         wait_until(lambda: model_of(first) == Counter(games_of(first)), every=0.5)
         assert {job["state"] for job in queue_of(first).values()}.isdisjoint({"failed"})
         cluster.wait_equal()
+
+
+def test_versions_are_read_through_a_leader_of_the_previous_release(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3, flags=["--host", "127.0.0.1", "--no-populate"], settings=QUICK) as cluster:
+        for node in cluster.all:
+            node.prefix = node_prefix(PREVIOUS_RELEASE, tmp_path / "release")
+        upgraded, _, leader = cluster.start(voters=3).all
+        upgraded.kill(signal.SIGTERM)
+        start_upgraded(cluster, upgraded)
+        lead(cluster, leader)
+        for tag in ("first", "second", "third"):
+            (tmp_path / "net").write_text(tag)
+            assert p2pctl("files", "put", tmp_path / "net", "net", "--tag", tag, via=upgraded).code == 0
+        for name, content in {"net": "third", "net@latest": "third", "net@first": "first", "net@2": "second"}.items():
+            assert upgraded.request("GET", f"/download/{name}") == (200, content)
+            assert p2pctl("files", "get", name, tmp_path / "got", via=upgraded).code == 0
+            assert (tmp_path / "got").read_text() == content
+        shown = p2pctl("files", "show", "net", "--limit", "2", via=upgraded)
+        assert [line.split()[0] for line in shown.out.splitlines()[1:]] == ["net@3", "net@2"]
 
 
 def test_cluster_in_clear_is_told_to_restart_together_and_its_jobs_keep_running(tmp_path: Path) -> None:
