@@ -24,9 +24,12 @@ import traceback
 import types
 import zlib
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     Piece = bytes | str  # a function or an argument: a pickle, or the name of the file that contains it
 
 FOLDER = ".p2p-call"  # in the job's working directory: calls that are too large for standard input
@@ -36,6 +39,7 @@ FILES = "files"  # in the head, the settings of `call_files`; in an outcome, the
 NOT_RETURNED = "not_returned"  # in an outcome: why the call's files have not reached the program
 LARGE = 64_000  # characters of result.json, which every voter stores
 NOT_KEPT = {"calls_not_kept": True}  # the result of a worker whose outcomes are too large to keep
+MOST_NUMBERS = 100  # that are repeated beside a pickled dictionary
 SAVE_SECONDS = 10.0
 RAISED, OTHER_PYTHON, NO_MODULE = 1, 3, 4  # exit codes; another node may have the right Python or the module
 ENV = dict(os.environ)  # a call may change the environment
@@ -237,7 +241,10 @@ class Caller:
             self._set_main([function, *arguments, *named.values()], loaded)
             is_loaded = True
             value = self.call(loaded, list(named))
-            return {"returned": value} if _is_plain(value) else {"pickled": self._cloudpickle.dumps(value)}
+            if _is_plain(value):
+                return {"returned": value}
+            pickled, numbers = self._cloudpickle.dumps(value), dict(islice(_numbers(value), MOST_NUMBERS))
+            return {"pickled": pickled, "numbers": numbers} if numbers else {"pickled": pickled}
         except BaseException as error:
             return {**self._raised(error), **({} if is_loaded else {"not_loaded": True})}
 
@@ -330,6 +337,19 @@ def _is_plain(value: Any, depth: int = 0) -> bool:
     return type(value) is dict and all(
         type(key) is str and _is_plain(nested, depth + 1) for key, nested in value.items()
     )
+
+
+def _numbers(value: Any, prefix: str = "") -> Iterator[tuple[str, float | None]]:
+    """The numbers in a dictionary by their dotted names, because `publish_if` cannot read a pickle. NumPy's and
+    PyTorch's scalars count, and a number that is not finite is None."""
+    for key, nested in value.items() if isinstance(value, dict) and prefix.count(".") < 8 else ():
+        if not isinstance(key, str):
+            continue
+        yield from _numbers(nested, f"{prefix}{key}.")
+        with suppress(Exception):  # the value may be of any class
+            if type(nested) in (int, float) or getattr(nested, "shape", None) == ():
+                number = float(nested.item() if hasattr(nested, "item") else nested)
+                yield prefix + key, number if math.isfinite(number) else None
 
 
 def publish(outcomes: list[dict[str, Any]]) -> None:

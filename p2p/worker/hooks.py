@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 
 from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments import metric_summary
-from coordination.jobs.experiments.metric_summary import Extent
+from coordination.jobs.experiments.metric_summary import Extent, FinalValue
 from coordination.queue.commands import SETUP_FAILED
 from coordination.reads.experiments.metrics import result_numbers
 from p2p.transfer.tree import Tree
@@ -123,14 +123,15 @@ class CollectedMetrics(NamedTuple):
     warnings: Sequence[JobWarning] = ()
     may_have_reports: bool = True  # False saves looking for its report files again
     names: Collection[str] = ()  # the entries of its folder, if the reader has listed it and added nothing
+    finals: Mapping[str, FinalValue] = {}  # of each of the `extents`
 
     def summary(self, result: bytes | None) -> bytes | None:
         """The value of `AttemptDone.metrics`."""
         if result is None or len(result) <= metric_summary.READ_RESULT_BYTES:
-            return metric_summary.packed(self.extents)
+            return metric_summary.packed(self.extents, self.finals)
         extents = dict(self.extents)
         metric_summary.add_result(extents, result_numbers(result))
-        return metric_summary.packed(extents)
+        return metric_summary.packed(extents, self.finals)
 
 
 NOTHING = CollectedMetrics()

@@ -32,6 +32,9 @@ class RunMetric(TypedDict):
 
 
 Summary = dict[str, RunMetric]
+# What `publish_if` judges: the values with which an attempt's sources end, which differ only in their rounding, or the
+# reason why there is no such value.
+FinalValue = list[float] | str
 
 
 @dataclass(slots=True)
@@ -80,12 +83,16 @@ class Extent:
         return joined
 
 
-def packed(extents: Mapping[str, Extent]) -> bytes | None:
-    """JSON: ``{name: [last, min, max, step, first step, incomplete, follows]}``, or None if there are no metrics."""
-    rows = {
-        name: (extent.last, extent.min, extent.max, extent.step, extent.first_step, extent.incomplete, extent.follows)
+def packed(extents: Mapping[str, Extent], finals: Mapping[str, FinalValue] | None = None) -> bytes | None:
+    """JSON: ``{name: [last, min, max, step, first step, incomplete, follows]}``, or None if there are no metrics.
+    A row ends with its entry in `finals`, unless that is the last value of a complete metric."""
+    rows: dict[str, list[object]] = {
+        name: [extent.last, extent.min, extent.max, extent.step, extent.first_step, extent.incomplete, extent.follows]
         for name, extent in extents.items()
     }
+    for name, final in (finals or {}).items():
+        if final != [extents[name].last] or extents[name].incomplete:
+            rows[name].append(final)
     return json.dumps(rows, separators=(",", ":")).encode() if rows else None
 
 

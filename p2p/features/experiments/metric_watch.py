@@ -292,7 +292,7 @@ class MetricWatch(AttemptHook, MetricReader):
                 collector.best.look()
                 warnings = collector.warnings(complete=completed)
                 warnings += not_compared.at_end(job, collector) if completed else []
-                attempt.collected = CollectedMetrics(collector.extents(final=True), warnings)
+                attempt.collected = CollectedMetrics(collector.extents(final=True), warnings, finals=collector.finals())
             return attempt.collected
 
     def _read_rest(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:

@@ -158,7 +158,8 @@ def _read_files(
         return result, checkpoint, warnings
     try:
         if not metrics.names or "result.json" in metrics.names:
-            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
+            judged = job.spec.publish_if if isinstance(job.spec.publish_if, Mapping) else ()
+            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings, unique=judged)
     except ValueError as problem:
         warnings.append(job_warnings.RESULT_DROPPED(str(problem)))
     try:

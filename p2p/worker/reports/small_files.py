@@ -6,9 +6,10 @@ import json
 import math
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 from coordination.job_warnings import NOT_FINITE, JobWarning
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
@@ -62,9 +63,11 @@ def write_new(path: Path, data: bytes) -> None:
         file.write(data)
 
 
-def read_json(path: str | Path, limit: int, notes: list[JobWarning] | None = None) -> bytes | None:
+def read_json(
+    path: str | Path, limit: int, notes: list[JobWarning] | None = None, *, unique: Collection[str] = ()
+) -> bytes | None:
     """Returns the file as compact JSON, or None if it is missing. Changed values are reported in `notes`. Raises
-    ValueError if the content is invalid or too large."""
+    ValueError if the content is invalid or too large, or has two values for a part of the dotted names in `unique`."""
     try:
         # Neither blocks nor follows links: a job may leave a pipe or a link of that name.
         handle = os.open(path, READ_NO_FOLLOW)
@@ -91,10 +94,23 @@ def read_json(path: str | Path, limit: int, notes: list[JobWarning] | None = Non
         replaced.append(text)
         return None
 
+    repeated: list[str] = []
+
+    def checked(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        fields = dict(pairs)
+        if len(fields) < len(pairs):
+            differing = (key for key, value in pairs if value != fields[key])
+            repeated.extend(key for key in differing if any(f".{key}." in f".{name}." for name in unique))
+        return fields
+
     try:
-        value = json.loads(raw, parse_constant=finite, parse_float=finite)
+        value = json.loads(
+            raw, parse_constant=finite, parse_float=finite, object_pairs_hook=checked if unique else None
+        )
     except (ValueError, RecursionError) as error:
         raise ValueError(f"{Path(path).name} is not JSON: {error}") from None
+    if repeated:
+        raise ValueError(f"{Path(path).name} has the key {repeated[0]!r} twice, with different values")
     if notes is not None and replaced:
         name = Path(path).name
         notes.append(NOT_FINITE(f"{name} has {replaced[0][:40]}, which is not finite and was replaced with null"))

@@ -9,17 +9,19 @@ from __future__ import annotations
 import logging
 import math
 import time
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments import halving
-from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent
+from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent, FinalValue
 from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, ReportedSample, step_name
 from p2p.features.experiments.metrics import file_sources
 from p2p.features.experiments.metrics.best_files import BestFiles, Replaced
 from p2p.features.experiments.metrics.curve_file import CurveFile, Drawn
+from p2p.features.experiments.metrics.endings import Endings, final_value
 from p2p.features.experiments.metrics.file_sources import RestoredSamples
 from p2p.features.experiments.metrics.history import History, SavedMetric, plain
 from p2p.features.experiments.metrics.metric import AttemptStart, Metric
@@ -57,8 +59,10 @@ class MetricCollector:
         patterns = job.spec.metrics
         self._patterns = _patterns_of(job, matcher) if patterns else None
         self._pattern_step = step_name(patterns)
+        self._reports = OwnReports(job.directory, patterns)
+        self._file_endings: Endings = {}
         # By path. A source that has failed stays as None, so that it is not added again.
-        self._sources: dict[str, MetricSource | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
+        self._sources: dict[str, MetricSource | None] = {OUTPUT: self._patterns, REPORTS: self._reports}
         self._metrics = {name: Metric(name, Patterns.kind) for name in map(job.mask.text, patterns)}
         if text := job.spec.stop_early:  # it always has a place, and every report up to the last rung
             name = halving.parse(text).objective.metric
@@ -99,6 +103,8 @@ class MetricCollector:
             while (source := self._sources[path]) and (samples := self._next(path, source, final)) is not None:
                 for sample in self._restored[path].new_of(samples) if path in self._restored else samples:
                     self._add(source.kind, sample)
+                    if path not in (OUTPUT, REPORTS):
+                        self._note_ending(path, source.kind, sample)
                 if time.monotonic() >= until:
                     return False
         return True
@@ -137,6 +143,14 @@ class MetricCollector:
             metric.own.axis = metric.own.axis or axis
             metric.is_drawn = kind != OwnReports.kind or metric.own.axis is not None
             metric.own.add(step, number, at, self._read_at)
+
+    def _note_ending(self, path: str, kind: str, sample: ReportedSample) -> None:
+        """The files of one kind in one folder continue each other."""
+        folder = path.rpartition("/")[0].removeprefix(f"{self._job.directory}/")
+        endings = self._file_endings.setdefault(f"{folder}/ ({kind})", {})
+        for name, value in sample.numbers.items():
+            if name in self._masked or name in self._metrics:
+                endings[name] = value
 
     def _metric(self, name: str, kind: str) -> Metric | None:
         if name not in self._metrics:
@@ -215,6 +229,19 @@ class MetricCollector:
                 reason = self._why_incomplete(name, metric, final=final)
                 found[name] = replace(extent, incomplete=reason, follows=None) if reason else extent
         return found
+
+    def finals(self) -> dict[str, FinalValue]:
+        """For each of the `extents` of an attempt that has exited."""
+        with acting(self._job.user):
+            endings = (self._patterns.endings if self._patterns else {}) | self._reports.endings() | self._file_endings
+        mask, by_name = self._job.mask.text, defaultdict[str, dict[str, float]](dict)
+        for source, values in endings.items():
+            for name, value in values.items():
+                by_name[mask(name)][mask(source)] = value
+        return {
+            name: self._why_incomplete(name, self._metrics[name], final=True) or final_value(by_name[name])
+            for name in self.extents(final=True)
+        }
 
     def history(self, saved_at: float) -> dict[str, SavedMetric]:
         """The values for a snapshot whose last save was at a unix time."""

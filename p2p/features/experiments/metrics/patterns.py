@@ -24,6 +24,7 @@ from typing import Any
 from coordination.reads.experiments.curves import ReportedSample, step_name
 from p2p.features.experiments.metrics import matching
 from p2p.features.experiments.metrics.bars import Bars
+from p2p.features.experiments.metrics.endings import Endings
 from p2p.features.experiments.metrics.printed_lines import Printed, PrintedLine, lines_of
 from p2p.features.experiments.metrics.printed_steps import OTHER, PrintedSteps
 from p2p.features.experiments.metrics.ranks import RankDuplicates, Ranks, count_ranks
@@ -154,6 +155,7 @@ class Patterns:
         self._copies = {name: RankDuplicates(name, ranks) for name in patterns}
         self._bars = {name: Bars(by_epoch=self._step_name in (None, "epoch")) for name in patterns}
         self._streams: defaultdict[str, set[str]] = defaultdict(set)  # in which each pattern has found a number
+        self.endings: Endings = {output.name: {} for output in self._outputs}
         self._pattern_problems: dict[str, str] = {}
         self._missing: dict[str, str] = {}
         # The current block, and patterns that have not seen it.
@@ -194,6 +196,10 @@ class Patterns:
         ]
         if self._found[name]:
             self._streams[name].add(output.name)
+        for _, text in response.get("found", ())[-1:]:
+            value = self._value(name, text)
+            if value is not None or output.name in self._streams.get(name, ()):
+                self.endings[output.name][name] = math.nan if value is None else value
 
     def _value(self, name: str, text: str) -> float | None:
         if text == matching.MASK and self._are_masked:
