@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, Required
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 from typing_extensions import TypedDict
 
-from coordination.jobs.experiments.objective import check_direction
+from coordination.jobs.experiments.objective import Notation
 from coordination.jobs.field_types import Argument, StrictModel, Text, Whole, path_inside, plain_text
 from coordination.jobs.limits import MAX_EXPORTED, MAX_STDIN_CHARS, RESERVED_ENV
 from coordination.jobs.values import components, output_paths, services
@@ -31,7 +31,7 @@ class Source(StrictModel):
 
 
 def _objective(text: str) -> str:
-    check_direction(text)
+    Notation.parse(text)
     return text
 
 

@@ -14,11 +14,14 @@ from typing import Any
 
 from pydantic import model_validator
 
+from config.typed import join
+from coordination.errors import InvalidInput
 from coordination.jobs.declaration import declarations
+from coordination.jobs.experiments.objective import check_direction
 from coordination.jobs.grids import Grid
 from coordination.jobs.job_fields import DeclaredFields
 from coordination.jobs.limits import ENV_NAME, INPUT_MODE, RESERVED_ENV
-from coordination.jobs.values import environment_files, images, output_paths, services
+from coordination.jobs.values import environment_files, images, output_paths, publish_if, services
 from coordination.jobs.values.image_paths import PLAIN
 from coordination.jobs.values.sources import is_in_place
 
@@ -41,6 +44,23 @@ class JobSpec(DeclaredFields, defer_build=False):
         _check_interactive(self)
         _check_component(self)
         return self
+
+
+def check_directions(job: JobSpec) -> None:
+    """Raises InvalidInput if a default direction contradicts the name of its metric. This is no rule of `JobSpec`,
+    because stored definitions and schedules with such a mistake must still load."""
+    field = "publish_if"
+    try:
+        publish_if.check_directions(job.publish_if)
+        if job.stop_early is not None:
+            field = "stop_early"
+            check_direction(job.stop_early.partition(",")[0])
+        for path, source in getattr(job, "from").items():
+            if source.best is not None:
+                field = join("from", path, "best")
+                check_direction(source.best)
+    except ValueError as error:
+        raise InvalidInput(field, str(error)) from None
 
 
 def _check_pipeline(job: JobSpec) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
+from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, WithJsonSchema
 
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
@@ -67,9 +67,11 @@ _ReadyPath = Annotated[
 _UserName = Annotated[str, Field(min_length=1, max_length=MAX_USER_CHARS), AfterValidator(printable)]
 _BOUNDS = {"type": "object", "propertyNames": {"enum": ["min", "max"]}, "additionalProperties": {"type": "number"}}
 _THRESHOLDS = {"type": "object", "additionalProperties": {"anyOf": [{"type": "number"}, _BOUNDS]}}
+# The type is that of an accepted job. Before `job.check_directions`, a threshold may still be a plain number.
 _Condition = Annotated[
     str | dict[str, dict[str, float]],
-    BeforeValidator(publish_if.normalized),
+    PlainValidator(publish_if.normalized),
+    PlainSerializer(lambda condition: condition),
     WithJsonSchema({"anyOf": [{"type": "string", "enum": [publish_if.HAS_OUTPUTS]}, _THRESHOLDS]}),
 ]
 
@@ -484,9 +486,9 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_kind=InKind.PROGRAM,
     )
     publish_if: _Condition | None = job_field(
-        "thresholds on the job's result or metrics that must all hold for `publish`: a number is a minimum, and "
-        "`{max: 0.3}` a maximum; or `has_outputs`, for a job that may leave none",
-        checked="there is a `publish`; each threshold is a finite number",
+        "thresholds that must all hold for `publish`, on the job's result, or without one on its final metrics: a "
+        "number is a minimum, and `{max: 0.3}` a maximum; or `has_outputs`, for a job that may leave none",
+        checked="there is a `publish`; each threshold is a finite number; a name such as `loss` has `min` or `max`",
         needs=("publish", "decides whether the job publishes, and there is no publish"),
         affects=Affects.NOTHING,
         in_kind=InKind.PROGRAM,

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from coordination import job_warnings
-from coordination.jobs.experiments.objective import Notation, Objective
+from coordination.jobs.experiments.objective import Notation, Objective, check_direction
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.records import ArrayRow, JobRecord, LeftFiles, PassedOn
 from coordination.jobs.spelling import spelling_of
@@ -201,6 +201,10 @@ class _Sources:
         return placed | ({"warning": "; ".join(warnings)} if warnings else {})
 
     def _best(self, array: ArrayRow, best: str) -> JsonObject:
+        try:
+            check_direction(best)  # an earlier release may have accepted the job
+        except ValueError as error:
+            raise NoFiles(f"best {error}") from None
         goal, size, completed = Objective.parse(best), array["count"], array["counts"]["completed"]
         members = self._reader.runs.members(array["id"])
         runs = [run for run in members if run["state"] == "completed"]

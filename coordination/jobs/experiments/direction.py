@@ -1,7 +1,8 @@
-"""Evidence that higher values of a metric are better, for objectives that were written without a direction. Pure.
+"""Evidence for the direction of a metric, for objectives and thresholds that were written without one. Pure.
 
-The default is the lowest value. This evidence never changes the default: it causes warnings, and keeps early stopping
-from stopping runs. The command line imports this module, so it uses only the standard library.
+This evidence never changes a default. A name that contradicts the default gets a submission rejected. Curves that do so
+cause warnings, and keep early stopping from stopping runs. The command line imports this module, so it uses only the
+standard library.
 """
 
 from __future__ import annotations
@@ -14,15 +15,14 @@ from typing import Any, NamedTuple
 RELIABLE_REPORTS = 4  # the trend of fewer reports may be noise, and counts less
 NEAR_HIGHEST = 0.9  # of the range of a run's values
 
-# These two decide which submissions are rejected. More names in `_REJECTED` would break programs that use them.
-_ACCEPTED = r"loss|err|perplexity|(?<![a-z])(ppl|mse|rmse|mae|wer|cer|fid)(?![a-z])"
-_REJECTED = (
-    r"accuracy|precision|recall|reward|bleu|rouge|"
-    r"(?<![a-z])(acc|f1|auc|auroc|m?ap|m?iou|dice|r2|psnr|ssim|score)(?![a-z])"
+_LOSS = (
+    r"loss(es)?|errors?|perplexity|"
+    r"(?<![a-z])(err|ppl|r?msl?e|mae|mase|s?mape|wer|cer|eer|fid|nll|bp[bcd]|lpips|ece|brier(_?score)?)(?![a-z])"
 )
-_LOSS = r"loss(es)?|errors?|perplexity|(?<![a-z])(err|ppl|r?mse|mae|s?mape|wer|cer|eer|fid|nll|bp[bcd])(?![a-z])"
-_COST = r"latency|regret|penalty|cross_?entropy|(?<![a-z])(cost|time|duration|seconds|std)(?![a-z])"
+_COST = r"latency|regret|penalty|cross_?entropy|divergence|(?<![a-z])(cost|time|duration|seconds|std|kl)(?![a-z])"
 _GAIN = (
+    r"accuracy|precision|recall|reward|bleu|rouge|"
+    r"(?<![a-z])(acc|f1|auc|auroc|m?ap|m?iou|dice|r2|psnr|ssim|score)(?![a-z])|"
     r"success|return|winrate|fitness|profit|throughput|likelihood|exact_?match|f_?measure|true_?(posi|nega)tive|"
     r"sensitivity|specificity|spearman|pearson|matthews|correlation|jaccard|explained_variance|"
     r"(?<![a-z])(top|pass|hits?)[-_@]?(at_?)?[0-9k]|"
@@ -30,11 +30,6 @@ _GAIN = (
     r"(?![a-z])"
 )
 _NEGATED = r"(?<![a-z])neg(ative)?[-_ ]"
-
-
-def needs_direction(name: str) -> bool:
-    """Whether an objective that the cluster acts on is rejected without a direction."""
-    return re.search(_REJECTED, name.lower()) is not None and re.search(_ACCEPTED, name.lower()) is None
 
 
 def by_name(name: str) -> str | None:
@@ -46,9 +41,9 @@ def by_name(name: str) -> str | None:
 
     if has(_NEGATED):
         return None
-    if has(f"({_LOSS})$"):  # as in reward_loss
+    if has(f"({_LOSS}|error_?rate)$"):  # as in reward_loss
         return "min"
-    is_lower, is_higher = has(f"{_LOSS}|{_COST}"), has(f"{_REJECTED}|{_GAIN}")
+    is_lower, is_higher = has(f"{_LOSS}|{_COST}"), has(_GAIN)
     return None if is_lower == is_higher else "min" if is_lower else "max"
 
 

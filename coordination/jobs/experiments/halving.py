@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from coordination.jobs.experiments import direction
 from coordination.jobs.experiments.metric_patterns import misspelled
-from coordination.jobs.experiments.objective import Notation, Objective, check_direction
+from coordination.jobs.experiments.objective import Notation, Objective
 
 # Many programs report once before they train, which is too early to compare them. The rungs 2, 6, 18, 54, … are also
 # rare as a number of epochs, so runs are seldom stopped at their last report.
@@ -35,7 +35,8 @@ class Halving(NamedTuple):
 
     @property
     def is_disabled(self) -> bool:
-        """Whether the name of the metric contradicts the default direction, so that no run may be stopped."""
+        """Whether the name of the metric contradicts the default direction, so that no run may be stopped. Only a job
+        that an earlier release has stored can have such a rule."""
         return not self.has_direction and direction.by_name(self.objective.metric) == "max"
 
     @property
@@ -87,14 +88,11 @@ def check(text: str) -> None:
     """Validates a submitted value. Raises ValueError."""
     if parse(text).objective.last:
         raise ValueError("compares the best values so far, so write the metric without :last")
-    check_direction(text.partition(",")[0])
 
 
 def warnings(text: str, patterns: Collection[str]) -> list[str]:
     """The warnings for the submission of a valid value. `patterns` are the names in the job's field `metrics`."""
-    rule = parse(text)
-    typos = misspelled("stop_early", rule.objective.metric, patterns)
-    return [*typos, *(f"stop_early: {warning}" for warning in rule.about_name())]
+    return misspelled("stop_early", parse(text).objective.metric, patterns)
 
 
 def survivors(runs: int, factor: int) -> int:

@@ -12,7 +12,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
-from coordination.jobs.experiments.direction import by_name, needs_direction
+from coordination.jobs.experiments.direction import by_name
 
 LONGEST_NAME = 200
 MOST_NAMED = 3  # runs in one note
@@ -49,19 +49,13 @@ class Notation(NamedTuple):
 
 
 def check_direction(text: str) -> None:
-    """For objectives that the cluster acts on unattended. Raises ValueError if the default direction looks wrong."""
+    """For objectives that choose files or stop runs. Raises ValueError if the name contradicts the default."""
     written = Notation.parse(text)
-    if written.direction is None and needs_direction(written.metric):
+    if written.direction is None and by_name(written.metric) == "max":
         raise ValueError(
             f"needs a direction, because a higher {written.metric} may be better: "
             f"write {written.stem}:max for the highest value, or {written.stem}:min for the lowest"
         )
-
-
-def doubted(field: str, text: str) -> list[str]:
-    """A warning for the submission of an objective that has no direction, although its name suggests the highest."""
-    doubt = None if Notation.parse(text).direction else Objective.parse(text).doubt()
-    return [f"{field}: {doubt}"] if doubt else []
 
 
 class CandidateRun(NamedTuple):

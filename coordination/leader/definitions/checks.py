@@ -51,7 +51,9 @@ def check(kinds: Kinds, now_ms: int, voters: Voters = UPGRADED, *, rejects_mista
     required = Requirements()
     states = {f"{name_of(loop)}@{WITH_STATE.version}" for loop in kinds.loops}
     for sample in _samples(kinds):
-        submission = Submission(kinds, now_ms, batch=sample.is_batch, by=sample.by, voters=voters)
+        submission = Submission(
+            kinds, now_ms, batch=sample.is_batch, by=sample.by, voters=voters, rejects_mistakes=rejects_mistakes
+        )
         try:
             submission.add_all(sample.jobs)
             submission.finish()

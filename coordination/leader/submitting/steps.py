@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, not_owner
 from coordination.jobs.experiments.metric_patterns import misspelled
-from coordination.jobs.experiments.objective import Objective, doubted
+from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.job import JobSpec
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.validation import join
@@ -124,7 +124,6 @@ class PipelineSteps:
         else:
             patterns = reader.sources.patterns(source["job"])
         self.warnings += misspelled(field, Objective.parse(source["best"]).metric, patterns)
-        self.warnings += doubted(field, source["best"])
 
     def _in_batch(self, dep: str) -> int | None:
         """The position of the job that ``#n`` names."""

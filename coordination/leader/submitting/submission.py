@@ -20,7 +20,7 @@ from coordination.jobs.features import needed_by
 from coordination.jobs.field_types import exit_codes
 from coordination.jobs.grids import fill, param_text
 from coordination.jobs.ids import new_ids
-from coordination.jobs.job import JobSpec
+from coordination.jobs.job import JobSpec, check_directions
 from coordination.jobs.kinds import RETRY_FIELDS, Kind, Kinds
 from coordination.jobs.lane import (
     ONE_CPU,
@@ -81,11 +81,14 @@ class Submission:
         by: Submitter = "user",
         definition_version: int = 0,
         voters: Voters = UPGRADED,
+        rejects_mistakes: bool = True,
     ) -> None:
         """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
         `publisher` is by default the caller. `indirect` is whether a job or a schedule submits. `by` decides whether
         the jobs are part of their kinds' series. `definition_version` is that of the applied `kinds`, for the jobs'
-        records. Until the `voters` are upgraded, a job with a new field is rejected."""
+        records. Until the `voters` are upgraded, a job with a new field is rejected. Without `rejects_mistakes`, a
+        missing direction is a warning, which is only for checking a stored definition."""
+        self._rejects_mistakes = rejects_mistakes
         self._by, self._definition_version = by, definition_version
         self._user, self._indirect, self._voters = user, indirect, voters
         self._nodes = nodes
@@ -209,7 +212,16 @@ class Submission:
             text = f"{self._prefix(len(self._jobs))}.{warning}" if self._batch else warning
             self.warnings["more jobs of the batch have warnings" if is_full else text] = None
 
+    def _check_directions(self, spec: JobSpec) -> None:
+        try:
+            check_directions(spec)
+        except InvalidInput as error:
+            if self._rejects_mistakes:
+                raise
+            self._warn([f"{error.field}: {error.detail}; until then, its jobs are rejected"])
+
     def _resolve(self, spec: JobSpec) -> NewJob:
+        self._check_directions(spec)
         kinds = self._kinds
         name = kinds.canonical(spec.kind)
         kind = kinds.by_name[name]

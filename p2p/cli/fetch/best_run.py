@@ -8,7 +8,7 @@ from functools import cache
 
 from coordination.errors import InvalidInput
 from coordination.jobs.experiments import result_rows
-from coordination.jobs.experiments.objective import Notation, Objective
+from coordination.jobs.experiments.objective import Notation, Objective, check_direction
 from coordination.jobs.received import as_record
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
@@ -35,7 +35,13 @@ def objective(text: str, *, desc: bool) -> Notation:
     written = parse("--best", text)
     if desc and written.direction == "min":
         raise Usage(f"--desc contradicts --best {terminal.plain(text)}")
-    return written._replace(direction="max") if desc else written
+    if desc:
+        return written._replace(direction="max")
+    try:
+        check_direction(text)
+    except ValueError as error:
+        raise Usage(f"--best: {terminal.plain(str(error))}") from None
+    return written
 
 
 def choose(client: CliClient, ids: Sequence[str], objective: Notation, *, as_json: bool) -> JsonObject:

@@ -96,8 +96,8 @@ def fetch(
             "--best",
             "METRIC",
             "Fetch only the completed run with the lowest value of this metric, or with the highest for "
-            "METRIC:max. METRIC:last and METRIC:last:max compare the last values. With --watch, wait until all runs "
-            "have finished.",
+            "METRIC:max. METRIC:last and METRIC:last:max compare the last values. A name such as acc needs :max or "
+            ":min. With --watch, wait until all runs have finished.",
         ),
     ] = None,
     desc: Annotated[bool, flag("--desc", "With --best, choose the highest value.")] = False,

@@ -424,7 +424,8 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
     Unreadable."""
     from pydantic import ValidationError
 
-    from coordination.jobs.job import JobSpec
+    from coordination.errors import InvalidInput
+    from coordination.jobs.job import JobSpec, check_directions
     from coordination.jobs.validation import first_problem
 
     now = {"now": time.time(), "local": True}
@@ -443,6 +444,9 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
             body = {**body, "working_dir": NOT_SENT}
         try:
             spec = JobSpec.model_validate(body, strict=False, context=now)
+            check_directions(spec)
+        except InvalidInput as error:
+            raise problem_of(job, number, len(jobs), error.field, error.detail) from None
         except ValidationError as error:
             raise problem_of(job, number, len(jobs), *first_problem(error, JobSpec)) from None
         folder = folders.get(given) if isinstance(given, str) else None

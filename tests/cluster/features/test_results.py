@@ -62,9 +62,9 @@ def test_csv_json_and_the_client_have_all_columns(node: NodeProcess, sweep: str)
 
 
 def test_fetch_best_names_the_run_and_replaces_an_earlier_best(node: NodeProcess, sweep: str, tmp_path: Path) -> None:
-    said = p2pctl("fetch", "--best", "acc", sweep, "./best", via=node, cwd=tmp_path)
+    p2pctl("fetch", "--best", "acc", sweep, via=node).refused(USAGE, "needs a direction", "acc:max")
+    said = p2pctl("fetch", "--best", "acc:min", sweep, "./best", via=node, cwd=tmp_path)
     assert said.out.startswith(f"lowest acc of 3 completed runs: 0.001 in {sweep}.2 (lr=1e-3)\n")
-    assert "use --best acc:max" in said.err
     said = p2pctl("fetch", "--best", "acc", "--desc", sweep, "./best", via=node, cwd=tmp_path)
     assert (said.code, said.out.split()[0], said.err) == (0, "highest", "")
     assert sorted(path.name for path in (tmp_path / "best").iterdir()) == ["model", "only-0.5"]

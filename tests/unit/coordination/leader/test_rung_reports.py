@@ -6,6 +6,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.experiments import direction
+from coordination.leader.submitting import submission
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.submitting.test_pipelines import Leader
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -47,7 +48,8 @@ async def sweep(leader, rule, curves):
         pytest.param("elo:min,after=2", [[1, 2], [3, 4]], [2], None, id="direction against the name"),
     ],
 )
-async def test_contradicted_default_stops_nothing_and_warns(leader, rule, curves, stopped, why):
+async def test_contradicted_default_stops_nothing_and_warns(leader, monkeypatch, rule, curves, stopped, why):
+    monkeypatch.setattr(submission, "check_directions", lambda spec: None)  # an earlier release accepted ep_rew_mean
     found, array = await sweep(leader, rule, curves)
     assert (found, [why in warning for warning in array["warnings"]]) == (stopped, [True] if why else [])
 

@@ -11,7 +11,8 @@ from coordination.jobs.experiments import direction
 NAMES = {
     "max": "rollout/ep_rew_mean charts/episodic_return AverageReturn is_success win_rate elo eval_top1 top_5 pass@1 "
     "val_acc metrics/mAP50(B) val_ndcg fmeasure TruePositives terrain_reward",
-    "min": "loss eval_dataset-name_loss reward_loss top1_err error_rate val/nll latency_ms Loss/val",
+    "min": "loss eval_dataset-name_loss reward_loss top1_err top1_error_rate brier_score error_rate "
+    "val/nll latency_ms Loss/val",
     None: "val metric window_size stop1 system win_loss_ratio time_to_success neg_mean_squared_error",
 }
 
@@ -19,10 +20,6 @@ NAMES = {
 @pytest.mark.parametrize("expected", NAMES)
 def test_name_suggests_a_direction(expected):
     assert [name for name in NAMES[expected].split() if direction.by_name(name) != expected] == []
-
-
-def test_only_the_listed_names_are_rejected():
-    assert list(filter(direction.needs_direction, NAMES["max"].split())) == ["val_acc", "metrics/mAP50(B)"]
 
 
 @pytest.mark.parametrize(

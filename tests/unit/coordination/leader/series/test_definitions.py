@@ -104,7 +104,7 @@ async def test_loop_that_varies_its_seed_is_no_mistake(fleet):
 
 async def test_jobs_get_the_other_fields_of_their_kind_and_a_trial_stays_trusted(fleet):
     fields = "group: lab, trusted_only: true, notify: fail, metrics: {loss: 'loss (\\S+)'}, on_hang: restart"
-    fields += ", publish: n, publish_if: {loss: 1}, keep: 1, populate: {pending: 1}"
+    fields += ", publish: n, publish_if: {loss: {max: 1}}, keep: 1, populate: {pending: 1}"
     await fleet.define(f"kinds:\n  play: {{command: [x], {fields}}}")
     populated = fleet.reader.job(await fleet.next("play"))
     trial = await fleet.submit(kind="play", command=["y"], metrics={"acc": "acc (.)"})

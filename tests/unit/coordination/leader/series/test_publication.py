@@ -21,8 +21,8 @@ LAST_LOSS = json.dumps({"loss": [0.2, 0.1, 0.9, 5]}).encode()
         ({"loss": {"max": "3e-1"}}, {"metrics": LAST_LOSS}, True),
         ({"loss": {"max": 0.15}}, {"metrics": LAST_LOSS}, False),
         ({"loss": {"max": 0.3}}, {"metrics": LAST_LOSS, "result": {"loss": 0.4}}, False),
-        ({"loss": {"max": 0.3}, "val.acc": 0.9}, {"metrics": LAST_LOSS, "result": {"val": {"acc": 0.8}}}, False),
-        ({"loss": {"max": 0.3}, "val.acc": 0.9}, {"metrics": LAST_LOSS, "result": {"val": {"acc": "0.95"}}}, True),
+        ({"loss": {"max": 0.3}, "val.acc": 0.9}, {"result": {"loss": 0.2, "val": {"acc": 0.8}}}, False),
+        ({"loss": {"max": 0.3}, "val.acc": 0.9}, {"result": {"loss": 0.2, "val": {"acc": "0.95"}}}, True),
         ({"result": {"min": 1, "max": 3}}, {"result": 2}, True),
     ],
 )

@@ -12,6 +12,7 @@ import pytest
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput
 from coordination.jobs import outcome
+from coordination.leader.submitting import submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.reads import notifications
@@ -64,14 +65,11 @@ async def test_step_states_its_choice_and_has_the_warnings_of_the_results(leader
     assert (choice in message, "all 2 runs tie" in message) == (True, True)
 
 
-async def test_name_that_contradicts_the_default_is_accepted_with_a_warning(leader: Leader) -> None:
-    jobs = [{"array": 2, "stop_early": "win_rate"}, {"from": {"m": {"job": "#0", "best": "win_rate"}}}]
-    bodies = [{"command": ["true"], **job} for job in jobs]
-    found = (await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["warnings"]
-    assert [warning.partition(":")[0] for warning in found if "win_rate:max" in warning] == [
-        "jobs[0].stop_early",
-        "jobs[1].from.m.best",
-    ]
+async def test_stored_job_does_not_get_the_worst_run(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(submission, "check_directions", lambda spec: None)  # as in an earlier release
+    source, job = await leader.post({"array": 1}, {"from": {"m": {"job": "#0", "best": "win_rate"}}})
+    train(leader, f"{source}.1", 1)
+    assert "best needs a direction" in (await leader.settled(job))["error"]
 
 
 async def test_stopped_source_without_outputs_is_named_as_the_cause(leader: Leader) -> None:
@@ -83,6 +81,7 @@ async def test_stopped_source_without_outputs_is_named_as_the_cause(leader: Lead
 @pytest.mark.parametrize(
     ("fields", "forms"),
     [
+        ({"array": 2, "stop_early": "win_rate"}, "win_rate:max .* win_rate:min"),
         ({"array": 2, "stop_early": "val_acc,after=3"}, "val_acc:max .* val_acc:min"),
         ({"from": {"m": {"job": "#0", "best": "val_acc"}}}, "val_acc:max .* val_acc:min"),
         ({"from": {"m": {"job": "#0", "best": "f1:last"}}}, "f1:last:max .* f1:last:min"),
