@@ -213,7 +213,8 @@ CREATE TABLE IF NOT EXISTS readings (
     PRIMARY KEY (seq, name, first, last)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS readings_of_name ON readings (name, first, last);
--- `populated_ms` is when the populator last submitted a job. `failures` and `stale_starts` count its jobs in a row.
+-- `populated_ms` is when the populator last submitted a job. `stale_starts` counts its jobs in a row.
+-- The columns about failures are those of 0.6.0 (coordination/migrations/failure_counts).
 CREATE TABLE IF NOT EXISTS series (
     key TEXT PRIMARY KEY, kind TEXT NOT NULL, axes TEXT NOT NULL, populated_ms INTEGER,
     failures INTEGER NOT NULL DEFAULT 0, failed_ms INTEGER NOT NULL DEFAULT 0, failed_job TEXT NOT NULL DEFAULT '',

@@ -30,7 +30,11 @@ from coordination.releases import LEVEL
 COMMANDS_VERSION = 1
 # Command or item -> its last fields, which this release has added. They are not written while a voter runs the previous
 # release. A new command must not be proposed until then.
-LATER: dict[str, tuple[str, ...]] = {"DeleteFiles": ("consumers",), "RetryMany": ("revives",)}
+LATER: dict[str, tuple[str, ...]] = {
+    "DeleteFiles": ("consumers",),
+    "RetryMany": ("revives",),
+    "Watch": ("has_one_count",),
+}
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
 SETUP_FAILED = "setup_failed"  # the job's `setup` command failed, which is not the node's fault
@@ -680,10 +684,11 @@ class Watched(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Watch:
     """Sets the kinds and loops whose failures in a row are counted (`tables.streaks`). If a digest has changed, the
-    jobs that exist are of an earlier definition."""
+    jobs that exist are of an earlier definition. `has_one_count` ends the rules of 0.6.0 for all later entries."""
 
     at_ms: int
     items: tuple[Watched, ...]
+    has_one_count: bool = False
 
 
 @dataclass(frozen=True, slots=True)

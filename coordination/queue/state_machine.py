@@ -449,7 +449,7 @@ class QueueState:
         if row.state in FINISHED:
             self._tracking.retried(row.seq)
         elif new in FINISHED and row.seq in self._tracking.unfinished:
-            self._tracking.finished(row.seq, row.id, row.kind, new, self.now_ms)
+            self._tracking.finished(row.seq, row.kind, new, self.now_ms)
         if new in FINISHED:
             self._streaks.job_ended(row.seq, row.kind, row.group, state, self.now_ms)
         if traits.is_component(lane := self.lanes.requires[row.shape]):

@@ -8,13 +8,12 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.series import KEY_PREFIX, JobSeries
 from coordination.queue.versions import keeping, withdrawing
-from coordination.queue.versions.failures import marked_job
 from coordination.queue.versions.series import count_unused, last_used
 
 _ROWS = (
-    "SELECT key, populated_ms, failures, failed_ms, failed_job, stale_starts, "
+    "SELECT key, populated_ms, stale_starts, "
     "EXISTS (SELECT 1 FROM tracked_jobs WHERE outcome = '' AND series = s.key) "
-    "FROM series s WHERE kind = ? AND failures >= ?"
+    "FROM series s WHERE kind = ?"
 )
 _TRIGGERED = (
     "SELECT s.key, s.axes, j.id FROM jobs j INDEXED BY jobs_unique JOIN tracked_jobs t USING (seq) "
@@ -38,9 +37,6 @@ _RECURRING = (
 
 class SeriesRow(NamedTuple):
     populated_ms: int | None = None  # when the populator last submitted a job
-    failures: int = 0  # of its jobs, in a row
-    failed_ms: int = 0
-    failed_job: str = ""
     stale_starts: int = 0  # of its jobs, in a row
     has_unfinished: bool = False
 
@@ -59,7 +55,6 @@ class SeriesReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
         self.last_used = partial(last_used, run)
-        self.marked_job = partial(marked_job, run)
         self.surplus = partial(keeping.surplus, run)
         self.populated_jobs = partial(withdrawing.unfinished_jobs, run)
         self.may_withdraw = partial(withdrawing.may_withdraw, run)
@@ -68,8 +63,8 @@ class SeriesReads:
         """Includes the series of earlier definitions."""
         return [key for (key,) in self._run("SELECT key FROM series WHERE kind = ? ORDER BY key", (kind,))]
 
-    def rows(self, kind: str, *, least_failures: int = 0) -> dict[str, SeriesRow]:
-        return {key: SeriesRow(*row) for key, *row in self._run(_ROWS, (kind, least_failures))}
+    def rows(self, kind: str) -> dict[str, SeriesRow]:
+        return {key: SeriesRow(*row) for key, *row in self._run(_ROWS, (kind,))}
 
     def populated_ms(self, kind: str, until_ms: int) -> int | None:
         """When the populator last submitted a job of this kind, ignoring later times than `until_ms`."""

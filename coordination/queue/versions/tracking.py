@@ -14,7 +14,7 @@ from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import choosing, failures, series
+from coordination.queue.versions import choosing, series
 from coordination.queue.versions.choosing import Gone, Window
 
 # The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
@@ -93,7 +93,7 @@ class Tracking:
             self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
         return {path: choice.window for path, choice in chosen.items() if choice.window is not None}
 
-    def finished(self, seq: int, id: str, kind: str, state: JobState, now_ms: int) -> None:
+    def finished(self, seq: int, kind: str, state: JobState, now_ms: int) -> None:
         """For a job in `unfinished`."""
         self.unfinished.remove(seq)
         self._run(_FINISH, (COMPLETED if state == JobState.COMPLETED else UNSUCCESSFUL, seq))
@@ -106,9 +106,6 @@ class Tracking:
         self._streaks.populated_job_ended(mark, Ended(seq, kind, state, now_ms))
         if state == JobState.COMPLETED:
             series.note_completed(self._run, kind, mark, was_stale=WAS_STALE in spec)
-            failures.note_completed(self._run, kind, mark, id)
-        elif state == JobState.FAILED:
-            failures.note_failed(self._run, kind, mark, id, now_ms)
 
     def _spec(self, seq: int) -> bytes:
         spec: bytes = self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchall()[0][0]
