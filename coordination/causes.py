@@ -37,6 +37,8 @@ PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could
 NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
 COMPONENT_FAILED = "component_failed"  # the cause of a job whose other component has failed
 SOURCE_WENT_BACK = "source_went_back"  # a follower would get work twice, so the job is not retried
+ROLLED_BACK = "rolled back"  # the start of the reason of a job that a roll-back has cancelled
+ABANDONED = "its loop started another iteration"  # the reason of the jobs that were left of the previous one
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
@@ -132,6 +134,11 @@ def job_ended(state: str) -> str:
 def broken_dependency_in(reason: str) -> str | None:
     """The id of the failed or cancelled job in a `broken_dependency`."""
     return found[1] if (found := _BROKEN_DEPENDENCY.match(reason)) else None
+
+
+def is_rolled_back(reason: str | None) -> bool:
+    """Whether a roll-back has cancelled the job with this reason."""
+    return (reason or "").startswith(ROLLED_BACK)
 
 
 class Hang(NamedTuple):

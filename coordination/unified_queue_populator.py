@@ -148,9 +148,10 @@ class Populator:
         term = self._dispatcher.terms_begun
         if self.leads:
             await self._dispatcher.keeper.run(at_once=by_hand)
+        kinds = self._dispatcher.kinds  # before the declaration, so that no job precedes that of its definition
+        if self.leads:
             await self._dispatcher.declare_work()
         added = await self.loops.turn(force=force)
-        kinds = self._dispatcher.kinds
         counts = await self._counts()
         errors = []
         for name, have in sorted(counts.items()):

@@ -6,8 +6,8 @@ from functools import lru_cache
 from hashlib import blake2b
 
 from config.credentials import comparable
+from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.training_loops import TrainingLoop
 
 
 def of_kind(kinds: Kinds, name: str) -> str:
@@ -15,9 +15,18 @@ def of_kind(kinds: Kinds, name: str) -> str:
     return _by_kind(kinds)[name]
 
 
-def of_loop(loop: TrainingLoop) -> str:
-    """Changes with the loop's jobs."""
-    return _digest(*(job.model_dump_json(exclude_unset=True) for job in loop.jobs))
+def of_loop(kinds: Kinds, name: str) -> str:
+    """Changes with the loop's jobs, and with the kinds that they name."""
+    jobs = kinds.loops[name].jobs
+    named = (_of_named_kind(kinds, job.kind) for job in jobs if "kind" in job.model_fields_set)
+    return _digest(*(job.model_dump_json(exclude_unset=True) for job in jobs), *named)
+
+
+def _of_named_kind(kinds: Kinds, name: str) -> str:
+    try:
+        return of_kind(kinds, kinds.canonical(name))
+    except InvalidInput:  # the loop reports that it cannot be submitted
+        return ""
 
 
 @lru_cache(maxsize=4)

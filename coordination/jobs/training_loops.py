@@ -42,9 +42,9 @@ class TrainingLoop(StrictModel):
         description="stop when `iteration`, or a metric in the last job's result, reaches its value; empty: never",
     )
     on_failure: Literal["pause", "retry"] = Field(
-        "pause",
-        description="what follows a failed iteration; pause: wait for an operator or a changed definition; retry: "
-        "repeat it after a delay that doubles from 10 seconds to an hour",
+        "retry",
+        description="what follows a failed iteration; retry: repeat it after a delay that doubles from 10 seconds to "
+        "an hour; pause: wait for an operator or a changed definition",
     )
 
     @model_validator(mode="after")

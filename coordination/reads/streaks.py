@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
+
+from coordination.migrations import failure_counts
+from coordination.queue.tables.streaks import has_one_count, was_called_off
 
 _STREAKS = (
     "SELECT type, name, kind, params, failures, skips, usual_skips, first_ms, failed_ms, succeeded_ms, job, worker, "
-    "error FROM streaks WHERE first_ms IS NOT NULL ORDER BY type, name"
+    "error FROM {table} WHERE first_ms IS NOT NULL ORDER BY type, name"
 )
 _SINCE = "coalesce((SELECT at_ms FROM history WHERE seq = j.seq ORDER BY n DESC LIMIT 1), j.created_ms)"
 _OLDEST_OF_SERIES = (
@@ -36,8 +40,9 @@ class Streak(NamedTuple):
     name: str
     kind: str = ""  # of a series
     params: str = "{}"  # of a series, as JSON
+    # In a row, and for a kind, series or loop under its present definition.
     failures: int = 0  # includes the runs of a schedule that were missed or could not be submitted
-    skips: int = 0  # runs that were due while the previous one was unfinished
+    skips: int = 0  # runs that were due while the previous one was unfinished, or failures of earlier definitions
     usual_skips: int = 0
     first_ms: int = 0  # of the first failure or skip
     failed_ms: int | None = None  # of the last failure
@@ -45,6 +50,16 @@ class Streak(NamedTuple):
     job: str = ""  # of the last failure, like `worker` and `error`
     worker: str = ""
     error: str = ""
+
+    @property
+    def undone(self) -> int:
+        """Unlike `failures`, this does not start again with a changed definition, which may be no fix."""
+        return self.failures + self.skips
+
+    @property
+    def has_failed(self) -> bool:
+        """Under any definition."""
+        return self.failures > 0 or self.failed_ms is not None
 
 
 class Unstarted(NamedTuple):
@@ -62,10 +77,17 @@ class StreakReads:
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
+        self.has_one_count = partial(has_one_count, run)
+        self.was_called_off = partial(was_called_off, run)
 
     def all(self) -> list[Streak]:
         """Leaves out the work whose last job has succeeded."""
-        return [Streak(*row) for row in self._run(_STREAKS, ())]
+        table = "streaks" if self.has_one_count() else failure_counts.STREAKS
+        return [Streak(*row) for row in self._run(_STREAKS.format(table=table), ())]
+
+    def of_type(self, type: str) -> dict[str, Streak]:
+        """Like `all`, by name."""
+        return {streak.name: streak for streak in self.all() if streak.type == type}
 
     def digests(self) -> dict[tuple[str, str], str]:
         """By type and name, as of the last `Watch`."""

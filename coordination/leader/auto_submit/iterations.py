@@ -4,12 +4,14 @@ All of a loop's state is in the queue, so any leader can continue it:
 
 - The newest version of the named files ``loops/NAME`` is its state, and that version's tags record its progress.
 - The newest job in the group ``loops/NAME`` whose unique key ends with ``/last`` identifies the latest iteration and
-  the state that it started from. The key also says which `Try` of that iteration it is.
+  the state that it started from. The key also has a digest of the definition under which it was submitted.
+- Its failures in a row are in its streak (`coordination.queue.tables.streaks`).
 
     Did that job start from the newest state?
     no:   start the next iteration, unless `until` is reached
     yes:  wait for it -> completed: store its outputs as the next version, and decide again
-                      -> failed, cancelled: pause, until `repeat_in` says otherwise
+                      -> called off, as by a roll-back: start again at once
+                      -> failed, cancelled: repeat the iteration when `repeat_in` says so
 
 If a leader dies between two steps, the next one sees what was done. If a user drops or replaces the state, the newest
 job no longer matches it, so the loop starts from the current state.
@@ -36,7 +38,7 @@ class IterationStep(Enum):
     START = "the next iteration"
     UNDER_WAY = "to wait for its jobs"
     KEEP = "to store the outputs of its last job"
-    PAUSED = "an operator to inspect the failure"
+    PAUSED = "to wait after a failure"
     OVER = "nothing"
 
 
@@ -69,28 +71,6 @@ class LoopProgress(NamedTuple):
         return "; ".join([now, *numbers])
 
 
-class Try(NamedTuple):
-    """One submission of an iteration."""
-
-    definition: str = ""  # a digest (`definition_digests`), or empty if the iteration's keys have none
-    number: int = 1  # under that definition
-
-    @classmethod
-    def of(cls, batch: str) -> Self:
-        match batch.rpartition("/")[2].split("+"):
-            case [_, definition, number] if number.isdecimal():
-                return cls(definition, int(number))
-        return cls()
-
-    @property
-    def suffix(self) -> str:
-        """The end of `LastJob.batch`."""
-        return f"+{self.definition}+{self.number}"
-
-    def next(self, definition: str) -> Try:
-        return Try(definition, self.number + 1 if definition == self.definition else 1)
-
-
 class LastJob(NamedTuple):
     """The last job of the iteration that was submitted last."""
 
@@ -101,18 +81,26 @@ class LastJob(NamedTuple):
     root: str  # of the state that it started from
     result: Any
     record: Mapping[str, Any] = {}  # the job's full record
+    was_called_off: bool = False  # see `streaks.was_called_off`
 
     @classmethod
-    def of(cls, record: Mapping[str, Any]) -> Self:
+    def of(cls, record: Mapping[str, Any], *, was_called_off: bool = False) -> Self:
         batch = record["unique_key"].rpartition("/")[0]
         root = record["inputs"].get(STATE, {}).get("root", "")
-        return cls(record["id"], record["state"], batch, int(batch.split("/")[-2]), root, record["result"], record)
+        iteration = int(batch.split("/")[-2])
+        return cls(record["id"], record["state"], batch, iteration, root, record["result"], record, was_called_off)
+
+    @property
+    def definition(self) -> str:
+        """The digest that `batch` has after a plus sign (`definition_digests`), or "" if it has none."""
+        return self.batch.rpartition("/")[2].partition("+")[2].partition("+")[0]
 
 
 def next_step(loop: TrainingLoop, progress: LoopProgress, last: LastJob | None, kept: str = "") -> IterationStep:
     """`kept` is the last job whose outputs this leader stored. Without it, a job whose version was dropped would look
     like one whose outputs have not been stored yet."""
-    if last is None or last.id == kept or (last.iteration, last.root) != (progress.iteration + 1, progress.root):
+    is_current = last is not None and (last.iteration, last.root) == (progress.iteration + 1, progress.root)
+    if last is None or not is_current or last.id == kept or last.was_called_off:
         return IterationStep.OVER if progress.is_enough(loop) else IterationStep.START
     match last.state:
         case "completed":
@@ -122,14 +110,18 @@ def next_step(loop: TrainingLoop, progress: LoopProgress, last: LastJob | None, 
     return IterationStep.UNDER_WAY
 
 
-def repeat_in(loop: TrainingLoop, last: LastJob, definition: str, applied_ms: int, now_ms: int) -> float | None:
+def repeat_in(
+    loop: TrainingLoop, last: LastJob, failures: int, definition: str, applied_ms: int, now_ms: int
+) -> float | None:
     """Seconds until a failed iteration is repeated, or None if the loop waits for an operator. `definition` is the
     digest of the one in force, and `applied_ms` is when that was applied, or 0."""
-    failed = Try.of(last.batch)
-    is_changed = failed.definition != definition if failed.definition else applied_ms > last.record["created_at"] * 1000
+    is_changed = last.definition != definition if last.definition else applied_ms > last.record["created_at"] * 1000
     if is_changed:
         return 0.0
-    return delay_left(failed.number, now_ms / 1000 - last.record["finished_at"]) if loop.on_failure == "retry" else None
+    if loop.on_failure == "pause":
+        return None
+    # The queue does not see every failure, such as outputs that are lost later. Those must not cause a busy loop.
+    return delay_left(max(failures, 1), now_ms / 1000 - last.record["finished_at"])
 
 
 def keys_of(jobs: int, batch: str) -> list[str]:

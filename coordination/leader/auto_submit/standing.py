@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from coordination.errors import InvalidInput
-from coordination.jobs import definition_digests
 from coordination.jobs.kinds import MAX_TIMEOUT_SECONDS, Kind, Kinds
-from coordination.jobs.series import PAUSE_AFTER_FAILURES, REPLACED, counted_jobs
+from coordination.jobs.series import REPLACED, counted_jobs
 from coordination.jobs.states import FINISHED
 from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, longest_step
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
 from coordination.leader.keeper import HeldSeries
+from coordination.queue.tables.streaks import SERIES
 from coordination.reads.reader import QueueReader
 from coordination.reads.series import SeriesRow
+from coordination.reads.streaks import Streak
 
 
 @dataclass(frozen=True)
@@ -34,6 +35,7 @@ class SubmissionState:
         for state, name, _group, jobs in reader.counts():
             unfinished[name] += 0 if state in FINISHED else jobs
         totals = reader.totals()
+        failing = {key: streak for key, streak in reader.streaks.of_type(SERIES).items() if streak.failures}
         counts = {}
         for name, kind in self.kinds.by_name.items():
             if kind.populate is None:
@@ -45,8 +47,8 @@ class SubmissionState:
                 submitted_ever=counted_jobs(totals, name),
                 replaced=totals.get((name, REPLACED), 0),
                 since_added=self._since_added(reader, name, kind.populate.every_seconds),
-                whole=replace(self._whole(reader, name), has_unfinished=unfinished[name] > 0),
-                series=(self._with_triggers if kind.trigger else self._with_trouble)(reader, name, kind),
+                whole=replace(self._whole(reader, name, failing), has_unfinished=unfinished[name] > 0),
+                series=(self._with_triggers if kind.trigger else self._with_trouble)(reader, name, kind, failing),
             )
         return counts
 
@@ -55,19 +57,24 @@ class SubmissionState:
         until_ms = self.now_ms + round(min(longest_step(wait), MAX_TIMEOUT_SECONDS) * 1000)
         return self._since(reader.series.populated_ms(name, until_ms))
 
-    def _whole(self, reader: QueueReader, name: str) -> SeriesState:
-        row = reader.series.rows(name, least_failures=PAUSE_AFTER_FAILURES).get(name, SeriesRow())
+    def _whole(self, reader: QueueReader, name: str, failing: Mapping[str, Streak]) -> SeriesState:
         since_added = self._since_added(reader, name, LONGEST_DELAY_SECONDS)
-        return replace(self._state(reader, name, name, row), since_added=since_added)
+        return replace(self._state(name, SeriesRow(), failing), since_added=since_added)
 
-    def _with_trouble(self, reader: QueueReader, name: str, kind: Kind) -> dict[str, SeriesState]:
+    def _with_trouble(
+        self, reader: QueueReader, name: str, kind: Kind, failing: Mapping[str, Streak]
+    ) -> dict[str, SeriesState]:
         """Leaves out the series of earlier definitions."""
-        rows = {held.series: SeriesRow() for held in self.held if held.kind == name}
-        rows |= reader.series.rows(name, least_failures=1)
-        present = {kind.series(name, params).key for params in kind.combinations()} if rows else set()
-        return {key: self._state(reader, name, key, row) for key, row in rows.items() if key in present}
+        keys = {held.series for held in self.held if held.kind == name}
+        keys |= {key for key, streak in failing.items() if streak.kind == name}
+        if not keys:
+            return {}
+        rows, present = reader.series.rows(name), {kind.series(name, params).key for params in kind.combinations()}
+        return {key: self._state(key, rows.get(key, SeriesRow()), failing) for key in sorted(keys & present)}
 
-    def _with_triggers(self, reader: QueueReader, name: str, kind: Kind) -> dict[str, SeriesState]:
+    def _with_triggers(
+        self, reader: QueueReader, name: str, kind: Kind, failing: Mapping[str, Streak]
+    ) -> dict[str, SeriesState]:
         rows, triggered = reader.series.rows(name), reader.series.triggered(name)
         own_jobs = {job.series: job.id for job in triggered}
         states = {}
@@ -80,20 +87,19 @@ class SubmissionState:
             # After a change of the params of `vary`, a job of an earlier series may be using the same versions.
             earlier_job = next((job.id for job in triggered if job.axes != series.axes), "")
             states[series.key] = replace(
-                self._state(reader, name, series.key, rows.get(series.key, SeriesRow())),
+                self._state(series.key, rows.get(series.key, SeriesRow()), failing),
                 triggered_job=own_jobs.get(series.key, earlier_job),
                 unused={files: (has, trigger[files]) for files, has in reader.series.unused(series, trigger).items()},
             )
         return states
 
-    def _state(self, reader: QueueReader, name: str, key: str, row: SeriesRow) -> SeriesState:
-        failed = reader.series.marked_job(row.failed_job) if row.failures else None
-        is_outdated = failed is not None and failed.definition != definition_digests.of_kind(self.kinds, name)
+    def _state(self, key: str, row: SeriesRow, failing: Mapping[str, Streak]) -> SeriesState:
+        streak = failing.get(key, Streak(SERIES, key))
         return SeriesState(
-            failures=0 if is_outdated else row.failures,
-            failed_job=row.failed_job,
+            failures=streak.failures,
+            failed_job=streak.job,
             stale_starts=row.stale_starts,
-            since_failed=self._since(row.failed_ms) if row.failed_ms >= self.changed_ms else math.inf,
+            since_failed=self._since(streak.failed_ms) if (streak.failed_ms or 0) >= self.changed_ms else math.inf,
             since_added=self._since(row.populated_ms),
             has_unfinished=row.has_unfinished,
             held=next((held.why for held in self.held if held.series == key), ""),

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from coordination.causes import broken_dependency_in
+from coordination.causes import ABANDONED, broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.training_loops import KEPT_VERSIONS, MAX_JOBS, TrainingLoop, name_of
@@ -21,6 +21,7 @@ from coordination.leader.auto_submit.population import REPORT_AFTER_FAILURES
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import REPORTED_MS
 from coordination.queue import commands as c
+from coordination.queue.tables.streaks import LOOP
 from coordination.reads.reader import QueueReader
 from coordination.wording import count
 
@@ -77,13 +78,12 @@ class TrainingLoopRunner:
         self.paused_groups.add(name_of(name))
 
     async def _advance(self, name: str, loop: TrainingLoop, *, force: bool) -> int:
-        progress, record = await self._dispatcher.ask(
+        progress, last = await self._dispatcher.ask(
             lambda reader: (
                 iterations.LoopProgress.of(loop, reader.files.find(name_of(name), 0)),
-                reader.last_of_loop(name_of(name)),
+                _last_job(reader, name),
             )
         )
-        last = iterations.LastJob.of(record) if record is not None else None
         step, trouble = iterations.next_step(loop, progress, last, self._kept.get(name, "")), ""
         if last is not None and step is iterations.IterationStep.KEEP:
             trouble = await self._keep(name, loop, last, progress.version)
@@ -92,7 +92,7 @@ class TrainingLoopRunner:
         if last is not None and step is iterations.IterationStep.PAUSED:
             trouble = await self._what_failed(last.record)
         if step is iterations.IterationStep.START:
-            return await self._start(name, loop, progress, last, iterations.Try(self._definition))
+            return await self._start(name, loop, progress, last)
         if last is not None and trouble:
             return await self._after_failure(name, loop, progress, last, trouble, force=force)
         self.why[name_of(name)] = progress.in_words(loop, is_over=step is iterations.IterationStep.OVER)
@@ -111,21 +111,23 @@ class TrainingLoopRunner:
         force: bool,
     ) -> int:
         """Repeats the iteration, or says why the loop waits."""
-        applied, failed = self._dispatcher.definitions.applied, iterations.Try.of(last.batch)
-        now = self._dispatcher.now_ms()
-        left = iterations.repeat_in(loop, last, self._definition, applied.at_ms if applied else 0, now)
+        streak = await self._dispatcher.ask(lambda reader: reader.streaks.of_type(LOOP).get(name_of(name)))
+        failures = streak.failures if streak else 0
+        applied, now = self._dispatcher.definitions.applied, self._dispatcher.now_ms()
+        left = iterations.repeat_in(loop, last, failures, self._definition, applied.at_ms if applied else 0, now)
         if force or left == 0:
             if progress.is_enough(loop):  # the changed definition has a lower `until`
                 self.why[name_of(name)] = progress.in_words(loop, is_over=True)
                 return 0
-            return await self._start(name, loop, progress, last, failed.next(self._definition))
+            return await self._start(name, loop, progress, last)
         if left is None:
             remedy = f"; {REMEDY}" if last.state != "completed" else ""
             self._pause(name, f"is paused in iteration {last.iteration}: {trouble}{remedy}")
             return 0
-        why = f"has failed {count(failed.number, 'time')} in iteration {last.iteration}, {next_in(left)}: {trouble}"
+        in_a_row = f" {count(failures, 'time')} in a row, most recently" if failures > 1 else ""
+        why = f"has failed{in_a_row} in iteration {last.iteration}, {next_in(left)}: {trouble}"
         self.why[name_of(name)] = why
-        if failed.number >= REPORT_AFTER_FAILURES:
+        if not failures or failures >= REPORT_AFTER_FAILURES:  # no other alert has a failure that the queue did not see
             self._pause(name, why)
         return 0
 
@@ -183,12 +185,7 @@ class TrainingLoopRunner:
         return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}"
 
     async def _start(
-        self,
-        name: str,
-        loop: TrainingLoop,
-        progress: iterations.LoopProgress,
-        last: iterations.LastJob | None,
-        this_try: iterations.Try,
+        self, name: str, loop: TrainingLoop, progress: iterations.LoopProgress, last: iterations.LastJob | None
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         for job in loop.jobs:
@@ -198,20 +195,18 @@ class TrainingLoopRunner:
             keys = iterations.keys_of(MAX_JOBS, last.batch)  # an earlier definition may have had more jobs
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
             if left:
-                await self._dispatcher.operator.cancel([*left.values()], "its loop started another iteration", key="")
-        added = await self._submit(name, loop, progress, this_try, after=last.id if last is not None else "new")
+                await self._dispatcher.operator.cancel([*left.values()], ABANDONED, key="")
+        added = await self._submit(name, loop, progress, after=last.id if last is not None else "new")
         self.why[name_of(name)] = progress.in_words(loop)
         self._reached[name_of(name)] = progress.iteration
         return added
 
-    async def _submit(
-        self, name: str, loop: TrainingLoop, progress: iterations.LoopProgress, this_try: iterations.Try, *, after: str
-    ) -> int:
+    async def _submit(self, name: str, loop: TrainingLoop, progress: iterations.LoopProgress, *, after: str) -> int:
         """`after` is the last job of the previous iteration. It keeps the keys unique even if a restarted loop reaches
         the same iteration and version again."""
         batch = f"{name_of(name)}/{progress.iteration + 1}/{after}"
         answer = await self._dispatcher.submitter.submit(
-            iterations.jobs_of(name, loop, batch + this_try.suffix, progress),
+            iterations.jobs_of(name, loop, f"{batch}+{self._definition}", progress),
             batch=True,
             key=batch,
             digest="",
@@ -221,8 +216,16 @@ class TrainingLoopRunner:
         newest = self._awaited[name] = answer["ids"][-1]
         if not any(answer["created"]) and not await self._dispatcher.ask(lambda reader: reader.states([newest])):
             # The key is remembered for a day, but in a busy queue its jobs may be deleted sooner.
-            return await self._submit(name, loop, progress, this_try, after=newest)
+            return await self._submit(name, loop, progress, after=newest)
         return sum(answer["created"])
+
+
+def _last_job(reader: QueueReader, name: str) -> iterations.LastJob | None:
+    record = reader.last_of_loop(name_of(name))
+    if record is None:
+        return None
+    was_called_off = record["state"] == "cancelled" and reader.streaks.was_called_off(record["id"])
+    return iterations.LastJob.of(record, was_called_off=was_called_off)
 
 
 def culprit(reader: QueueReader, record: Mapping[str, Any]) -> tuple[Mapping[str, Any], bool]:

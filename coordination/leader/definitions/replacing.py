@@ -14,7 +14,7 @@ from coordination.jobs import definition_digests
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.states import FINISHED
 from coordination.jobs.training_loops import name_of
-from coordination.leader.auto_submit.iterations import LastJob, Try
+from coordination.leader.auto_submit.iterations import LastJob
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.versions.withdrawing import AT_ONCE
@@ -71,6 +71,6 @@ def _about_loops(kinds: Kinds, reader: QueueReader) -> Iterator[str]:
         if record is None or record["state"] in FINISHED:
             continue
         last = LastJob.of(record)
-        if Try.of(last.batch).definition != definition_digests.of_definition(kinds):
+        if last.definition != definition_digests.of_definition(kinds):
             remedy = f"to repeat it under this one, cancel {last.id}"
             yield f"the loop {name} finishes iteration {last.iteration} under its earlier definition; {remedy}"

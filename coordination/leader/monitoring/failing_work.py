@@ -28,7 +28,7 @@ class WorkFailure(NamedTuple):
 
 def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_populated: bool) -> list[WorkFailure]:
     """`totals` override the kinds' own. Only schedules run unless the queue `is_populated`."""
-    streaks = {(streak.type, streak.name): streak for streak in reader.streaks.all() if streak.failures}
+    streaks = {(streak.type, streak.name): streak for streak in reader.streaks.all() if streak.has_failed}
     if not streaks:
         return []
     failures = [
@@ -52,7 +52,7 @@ def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_pop
 def _of_series(name: str, kind: Kind, streaks: Mapping[tuple[str, str], Streak]) -> Iterator[WorkFailure]:
     for params in kind.combinations():
         key = kind.series(name, params).key
-        if (streak := streaks.get((SERIES, key))) and streak.failures >= failures_to_stop(kind):
+        if (streak := streaks.get((SERIES, key))) and streak.undone >= failures_to_stop(kind):
             variant = "" if key == name else f"{key.removeprefix(f'{name} ')}: "
             yield _failure(f"kind {name}", streak, "job", variant)
 

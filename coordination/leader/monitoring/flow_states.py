@@ -72,8 +72,7 @@ def of_series(
         return _activity("off", reason, jobs)
     if total is not None and counts.submitted_ever >= total and not jobs.running + jobs.queued:
         return _activity("done", f"all {count(total, 'job')} of its `total` were submitted", jobs)
-    # The queue's count starts again with a changed definition, which the streak's does not.
-    if streak is not None and series.failures >= failures_to_stop(kind):
+    if streak is not None and streak.failures >= failures_to_stop(kind):
         return _failing(streak, "job", jobs)
     if name in populator.stopped:
         return _activity("stopped", reason, jobs)
@@ -112,6 +111,8 @@ def failures_to_stop(kind: Kind) -> int:
 
 def failures_in_words(streak: Streak, unit: str) -> str:
     failed = f"the last {unit if streak.failures == 1 else count(streak.failures, unit)} failed"
+    if not streak.failures:
+        failed = "it failed under an earlier definition"
     return f"{failed}: {last_line(streak.error) or 'no error message'}"
 
 

@@ -11,7 +11,7 @@ from coordination.daemon_types import DaemonState
 from coordination.errors import InvalidInput
 from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.series import JobSeries, counted_jobs
+from coordination.jobs.series import PAUSE_AFTER_FAILURES, JobSeries, counted_jobs
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
 from coordination.leader.auto_submit.iterations import LoopProgress
@@ -76,11 +76,13 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
     kind, params = kinds.by_name[streak.kind], json.loads(streak.params)
     rule = kind.populate
     assert rule is not None
+    if rule.vary and streak.name == streak.kind:  # the kind as a whole
+        return not kind.trigger and rule.pending > 0 and streak.failures >= PAUSE_AFTER_FAILURES
     if params.keys() != rule.vary.keys() or any(
         params[name] not in map(param_text, rule.vary[name]) for name in params
     ):
         return False
-    if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
+    if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.undone < JOBS_IN_A_ROW:
         return False  # it has worked, and its last jobs happened to fail
     if not kind.trigger:
         return rule.pending > 0

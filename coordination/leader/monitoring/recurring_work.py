@@ -88,7 +88,7 @@ def _of_kinds(facts: RecurringWorkFacts) -> Iterator[tuple[AlertName, str]]:
         if streak.type != KIND or streak.name in reported or streak.name not in facts.kinds_with_command:
             continue
         is_recent = facts.now_ms - (streak.failed_ms or 0) < RECENT_MS
-        if streak.failures >= JOBS_IN_A_ROW and (is_recent or streak.name in kinds_due):
+        if streak.undone >= JOBS_IN_A_ROW and (is_recent or streak.name in kinds_due):
             yield KIND_FAILING.about(streak.name), _failures(f"kind {streak.name}", "job", streak)
 
 
@@ -149,7 +149,7 @@ def _is_too_long(streak: Streak, limit: int, now_ms: int) -> bool:
     """A schedule may be due more often than its job can run. Twice the skips of its last success are therefore excused,
     for a limited time."""
     if now_ms - streak.first_ms >= PATIENCE_MS:
-        return streak.failures > 0 or streak.skips >= limit
+        return streak.has_failed or streak.skips >= limit
     return streak.failures + max(streak.skips - 2 * streak.usual_skips, 0) >= limit
 
 
@@ -157,6 +157,8 @@ def _failures(subject: str, unit: str, streak: Streak) -> str:
     failed = f"the last {count(streak.failures, unit)} of {subject} failed"
     if streak.failures == 1:
         failed = f"the last {unit} of {subject} failed"
+    elif not streak.failures:
+        failed = f"{unit}s of {subject} failed under an earlier definition, and none has succeeded since"
     error = last_line(streak.error) or "no error message"
     if not streak.job:
         return f"{failed}; the newest was not started ({error})"

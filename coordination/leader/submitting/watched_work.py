@@ -23,29 +23,32 @@ class WatchedWork:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader = leader
         self._declared: Kinds | None = None
+        self._were_upgraded = False  # the voters, at that declaration
         self._declaring = asyncio.Lock()
 
     async def declare(self) -> None:
         """Journals the definition's digests if they have changed. Raises Refused and OutcomeUnknown."""
         leader = self._leader
-        if leader.kinds is self._declared or not leader.leads:
+        are_upgraded = leader.voters().are_upgraded
+        if (leader.kinds is self._declared and are_upgraded == self._were_upgraded) or not leader.leads:
             return
         async with self._declaring:
             kinds = leader.kinds
-            if command := await leader.ask(partial(_watch, kinds, leader.now_ms())):
+            if command := await leader.ask(partial(_watch, kinds, leader.now_ms(), are_upgraded)):
                 await leader.propose(command)
-            self._declared = kinds
+            self._declared, self._were_upgraded = kinds, are_upgraded
 
 
-def _watch(kinds: Kinds, now_ms: int, reader: QueueReader) -> c.Watch | None:
+def _watch(kinds: Kinds, now_ms: int, are_upgraded: bool, reader: QueueReader) -> c.Watch | None:
     digests = _digests(kinds)
-    if digests == reader.streaks.digests():
+    if digests == reader.streaks.digests() and (reader.streaks.has_one_count() or not are_upgraded):
         return None
     earlier = {
         (streak.type, streak.name): (streak.failures, streak.failed_ms, streak.job, streak.worker, streak.error)
         for streak in _uncounted_streaks(now_ms, reader)
     }
-    return c.Watch(now_ms, tuple(c.Watched(*key, digest, *earlier.get(key, ())) for key, digest in digests.items()))
+    items = tuple(c.Watched(*key, digest, *earlier.get(key, ())) for key, digest in digests.items())
+    return c.Watch(now_ms, items, has_one_count=are_upgraded)
 
 
 def _digests(kinds: Kinds) -> dict[tuple[str, str], str]:
@@ -54,7 +57,7 @@ def _digests(kinds: Kinds) -> dict[tuple[str, str], str]:
         for name, kind in kinds.by_name.items()
         if kind.command is not None or kind.populate is not None
     }
-    return digests | {(LOOP, name_of(name)): definition_digests.of_loop(loop) for name, loop in kinds.loops.items()}
+    return digests | {(LOOP, name_of(name)): definition_digests.of_loop(kinds, name) for name in kinds.loops}
 
 
 def _uncounted_streaks(now_ms: int, reader: QueueReader) -> list[Streak]:

@@ -8,10 +8,12 @@ from pathlib import Path
 import apsw
 import pytest
 
+from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
+from coordination.reads.streaks import StreakReads
 from tests.support.queues import open_queue
 from tests.support.stored_releases import COMMITS, unpack
-from tests.unit.coordination.drive import dump
+from tests.unit.coordination.drive import connection, dump
 
 
 @pytest.mark.parametrize("commit", COMMITS)
@@ -24,3 +26,15 @@ def test_replayed_journal_gives_the_same_rows_as_the_stored_queue(commit: str, t
             replayed.apply_batch(journal.execute(query, (stored.applied_index,)).fetchall())
         assert dump(stored)["jobs"]
         assert dump(replayed) == dump(stored)
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_stored_queue_keeps_its_streaks_when_it_changes_to_one_count(commit: str, tmp_path: Path) -> None:
+    unpack(commit, tmp_path)
+    with closing(QueueState(str(tmp_path / "data/n1/state.db"))) as stored:
+        streaks = StreakReads(connection(stored).execute)
+        before, items = streaks.all(), tuple(c.Watched(*key, digest) for key, digest in streaks.digests().items())
+        assert not streaks.has_one_count()
+        watch = c.Watch(stored.now_ms, items, has_one_count=True)
+        stored.apply_batch([(stored.applied_index + 1, stored.applied_term, c.encode(watch))])
+        assert (streaks.has_one_count(), streaks.all()) == (True, before)

@@ -17,7 +17,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from coordination import job_warnings
+from coordination import causes, job_warnings
 from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -260,10 +260,42 @@ def journal_with_files(seed: int) -> list[tuple[int, int, bytes]]:
     return queue.entries
 
 
+def journal_with_recurring_work(seed: int) -> list[tuple[int, int, bytes]]:
+    """Jobs of series, a loop and a schedule that mostly fail, under changing definitions."""
+    dice, queue, digest = Random(seed), Queue(), ""
+    queue.apply(c.PutSchedule(queue.now, "nightly", '{"cron":"0 3 * * *"}', "api", 1))
+    due, unfinished = 1, []
+    for seq in range(1, 300):
+        queue.now += dice.choice([0, 1_000])
+        if not digest or dice.random() < 0.02:
+            digest = f"d{seq}"
+            queue.apply(c.Watch(queue.now, (c.Watched("kind", "play", digest), c.Watched("loop", "loops/x", digest))))
+        id, value, work = f"j{seq}", str(dice.randrange(12)), dice.random()
+        if work < 0.1:
+            queue.submit(new_job(id, group="loops/x", unique_key=f"loops/x/1/{id}/last"))
+        elif work < 0.2:
+            queue.apply(c.RunSchedule(queue.now, "nightly", due, due + 1, (new_job(id),), "", is_counted=True))
+            due += 1
+        else:
+            mark = {"key": f"play n={value}", "params": {"n": value}, "by": "populator", "definition": digest}
+            spec = json.dumps({"command": ["true"], "series": mark}, separators=(",", ":"))
+            queue.submit(new_job(id, kind="play", spec=spec.encode()))
+        unfinished.append(id)
+        if len(unfinished) > 5:
+            id = unfinished.pop(dice.randrange(5))
+            if dice.random() < 0.2:
+                queue.apply(c.Cancel(queue.now, (id,), causes.ROLLED_BACK))
+            else:
+                queue.claim(id)
+                queue.finish(id, ok=dice.random() < 0.1, retryable=False)
+    return queue.entries
+
+
 JOURNALS: dict[str, Callable[[int], list[tuple[int, int, bytes]]]] = {
     "without flags": lambda seed: Journal(seed, later=False).queue.entries,
     "with flags": lambda seed: Journal(seed, later=True).queue.entries,
     "with files": journal_with_files,
+    "with recurring work": journal_with_recurring_work,
 }
 
 

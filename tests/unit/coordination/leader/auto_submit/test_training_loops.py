@@ -26,6 +26,7 @@ from tests.unit.coordination.leader.harness import LeaderWithWorkers
 LOOP: dict[str, Any] = {
     "jobs": [{"command": ["play"]}, {"command": ["learn", "{iteration}"], "depends_on": ["#0"], "max_attempts": 1}],
     "until": {"iteration": 4, "accuracy": 0.9},
+    "on_failure": "pause",
 }
 
 
@@ -45,6 +46,7 @@ class Site(LeaderWithWorkers):
         self.dispatcher.kinds = Kinds({}, {}, loops=self.loops)
         self.keeper = TrainingLoopRunner(self.dispatcher)
         await self.dispatcher.begin_term()
+        await self.dispatcher.declare_work()
         self.report()
 
     def report(self) -> None:
@@ -286,7 +288,7 @@ async def test_changed_definition_repeats_a_failed_iteration_once(site: Site, is
     if not is_applied_before_the_failure:
         site.run_one(ok=False)
         assert await site.keeper.turn() == 0
-    site.loops["x"] = TrainingLoop.model_validate({"jobs": [{"command": ["fixed"]}]})
+    site.loops["x"] = TrainingLoop.model_validate({"jobs": [{"command": ["fixed"]}], "on_failure": "pause"})
     await site.lead()
     if is_applied_before_the_failure:
         site.run_one(ok=False)
@@ -332,7 +334,9 @@ async def test_retrying_the_failed_job_restores_its_dependents(site: Site) -> No
 
 async def test_pause_message_names_the_failed_array_member(site: Site) -> None:
     play, learn = LOOP["jobs"]
-    site.loops["x"] = TrainingLoop.model_validate({"jobs": [{**play, "array": "1-2", "max_attempts": 1}, learn]})
+    site.loops["x"] = TrainingLoop.model_validate(
+        {**LOOP, "jobs": [{**play, "array": "1-2", "max_attempts": 1}, learn]}
+    )
     await site.lead()
     await site.keeper.turn()
     site.run_one()

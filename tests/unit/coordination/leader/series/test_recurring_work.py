@@ -205,7 +205,7 @@ async def test_schedule_that_stays_due_is_reported_once_the_leader_had_time_to_r
 
 
 async def test_paused_loop_is_reported_and_repeated_failures_name_the_job_at_fault(fleet):
-    await fleet.define(LOOP)
+    await fleet.define(LOOP.replace("{jobs:", "{on_failure: pause, jobs:"))
     for _ in range(3):
         await fleet.populator.populate(force=True)
         fail(fleet, id := fleet.ids("command")[0])

@@ -106,7 +106,7 @@ async def test_replaced_jobs_are_no_failures_and_do_not_push_out_the_failed_ones
     await fleet.populator.populate()
     assert len(fleet.ids("play")) == 600
     assert fleet.ids("play", "failed") == failed
-    assert {failures for (failures,) in fleet.state._db.execute("SELECT failures FROM streaks")} == {0, 10}
+    assert {streak.undone for streak in fleet.reader.streaks.all()} == {10}
 
 
 async def test_submission_that_is_under_way_is_replaced_too(fleet):
