@@ -140,7 +140,7 @@ async def test_jobs_and_arrays_count_for_their_loop_or_schedule(fleet):
 
 
 async def test_failed_loop_is_a_pause_until_it_runs_again(fleet):
-    await fleet.define("kinds: {}\nloops:\n  main: {jobs: [{command: [./play]}]}")
+    await fleet.define("kinds: {}\nloops:\n  main: {on_failure: pause, jobs: [{command: [./play]}]}")
     await fleet.turn()
     fleet.finish_all(ok=False)
     await fleet.turn()
