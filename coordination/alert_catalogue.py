@@ -106,6 +106,9 @@ KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
     "Five jobs in a row have failed of a kind that defines its command, or of one combination of its `vary`. Or a "
     "populated kind has [stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the "
     "cause.", "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
+VERSIONS_MISSED = AlertType("versions_missed:KIND", "work", 13, INFO, 600,
+    "In the last day, a recurring job got a window from which `keep` had deleted versions: `@new` after its kind was "
+    "absent or rolled back, or a period such as `@last30d`.", "Raise the `keep` of the kind that publishes the name.")
 SCHEDULE_FAILING = AlertType("schedule_failing:SCHEDULE", "work", 13, INFO, 600,
     "Three runs in a row have failed or were skipped, or the schedule has "
     "[stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the cause.",

@@ -177,6 +177,7 @@ FOLLOWED_NOT_KEPT = _kind(
 )
 NOT_PUBLISHED = _kind("not_published", "", "The job has not published `name`. `reason`: publish_if, stale or dropped.")
 STALE_PUBLICATION = _kind("stale_publication", "", "The job has published `name`, although what it read is outdated.")
+VERSIONS_MISSED = _kind("versions_missed", "", "`keep` has deleted versions of `name` that belong in the job's window.")
 MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than are listed.")
 OTHER = _kind("other", "", "The warning was stored without a code.")
 LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is final, by `rule`.", Trait.ENDS_RETRIES)

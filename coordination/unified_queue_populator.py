@@ -92,6 +92,7 @@ class Populator:
         """Calls `callback` when there may be jobs to add before the next interval."""
         self.loops.on_ready = callback
         self._dispatcher.definitions.on_change.append(callback)
+        self._dispatcher.hooks.rolled_back.append(callback)
 
         def check_triggers(_job: str = "") -> None:
             changes = self._dispatcher.state.trigger_changes
@@ -354,7 +355,8 @@ class Populator:
         populated = {name for name in self._troubles if self.enabled and name in kinds and kinds[name].populate}
         problems = [f"kind {name}: {trouble}" for name in sorted(populated) for trouble in self._troubles[name]]
         others = (held for held in self._dispatcher.keeper.held if held.kind not in populated)
-        return problems + [f"kind {held.kind}: waits, because {held.why}" for held in others]
+        problems += [f"kind {held.kind}: waits, because {held.why}" for held in others]
+        return [*filter(None, [self._dispatcher.keeper.problem]), *problems]
 
     def warnings_about(self, kinds: Kinds) -> list[str]:
         """What would keep it from doing as a new definition says."""

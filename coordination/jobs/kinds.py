@@ -30,7 +30,7 @@ from coordination.jobs.schedules import Schedule
 from coordination.jobs.series import JobSeries
 from coordination.jobs.shell.params import Values, kept_as_text
 from coordination.jobs.training_loops import LoopName, TrainingLoop
-from coordination.jobs.values import name_params
+from coordination.jobs.values import choices, name_params
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.indexes import PLACEHOLDER
 
@@ -174,6 +174,12 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         except ValueError as error:
             raise InvalidInput("populate.after", str(error)) from None
 
+    def windows_of(self, series: JobSeries) -> set[str]:
+        """The names that the jobs of a series read through a window."""
+        texts = self.param_texts(dict(series.params))
+        inputs = (text.partition("@") for text in _filled(list(self.inputs.values()), texts))
+        return {name for name, _, form in inputs if choices.is_window(form.partition("=")[0])}
+
 
 class Catalogue(StrictModel):
     """The contents of ``config/jobs.yaml``."""
@@ -219,6 +225,7 @@ class Kinds:
         self.path: Path | None = None  # of the file, unless it was applied
         self.is_placeholder = False  # for a file that was invalid when its node started
         self.folders: dict[str, Mapping[str, Any]] = {}  # the job fields of each uploaded `working_dir`
+        self.raised_keeps: Mapping[str, int | None] = {}  # see `with_keeps`
 
     @classmethod
     def load(cls, path: Path | None, environment: Mapping[str, str] | None = None) -> Kinds:
@@ -283,6 +290,14 @@ class Kinds:
     def with_folders(self, folders: Mapping[str, Mapping[str, Any]]) -> Kinds:
         kinds = copy(self)
         kinds.folders = dict(folders)
+        return kinds
+
+    def with_keeps(self, keeps: Mapping[str, int | None]) -> Kinds:
+        """With another `keep` for these kinds than the file has."""
+        kinds = copy(self)
+        changed = {name: self.by_name[name].model_copy(update={"keep": keep}) for name, keep in keeps.items()}
+        kinds.by_name = self.by_name | changed
+        kinds.raised_keeps = dict(keeps)
         return kinds
 
     def program_for(self, name: str, job: Mapping[str, Any]) -> Mapping[str, Any]:

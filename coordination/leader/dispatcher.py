@@ -84,7 +84,7 @@ class Dispatcher(LeaderCore):
         self.files = FileHolders(self.hooks.missing_files_changed)
         self.waiting.components = Admission(self)
         self.following = Following(self)
-        self.keeper = SeriesKeeper(self)
+        self.keeper = SeriesKeeper(self, self.definitions, self.submitter.validator)
         self.watched_work = WatchedWork(self)
         self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)

@@ -1,23 +1,32 @@
 """Applies the `keep` of each kind, and finds the series that must wait because a reader of ``@new`` is behind.
 
-`coordination.queue.versions.keeping` has the rules.
+The invariant: no change of the definition deletes anything unless an operator has allowed that. The queue deletes by
+its own copy of the rules (`coordination.queue.versions.keep_rules`). This module updates that copy, but leaves out a
+change that would delete something. An apply is rejected before it gets here, so that concerns a node's own jobs.yaml,
+which can change with an edit or with the leader. `coordination.queue.versions.keeping` finds what the rules delete.
+
+Nothing is deleted while a voter runs 0.6.0, whose rules would ignore the holds.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
-from functools import lru_cache, partial
+import asyncio
+from functools import partial
 from typing import NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.jobs.grids import fill
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.series import JobSeries
-from coordination.jobs.values import choices, name_params
+from coordination.leader import wanted_rules
 from coordination.leader.core import LeaderCore
+from coordination.leader.submitting.definition_in_force import Definitions
+from coordination.leader.submitting.validator import Validator
 from coordination.queue import commands as c
+from coordination.queue.versions import keep_rules
+from coordination.queue.versions.keep_rules import KeepRules
 from coordination.queue.versions.keeping import AT_ONCE, Trimmed
+from coordination.reads.keep_changes import Losses
 from coordination.reads.reader import QueueReader
 
 LEAST_PAUSE_MS = 1_000  # a look takes longer with a larger `keep`, so it does not follow every publication
@@ -35,51 +44,110 @@ class HeldSeries(NamedTuple):
     why: str
 
 
+class Consequences(NamedTuple):
+    """Of another definition."""
+
+    losses: Losses
+    warnings: list[str]
+
+
+class _Decision(NamedTuple):
+    stored: KeepRules | None
+    rules: KeepRules  # to store
+    losses: Losses  # that these rules avoid
+
+
 class _Plan(NamedTuple):
-    trims: list[c.Trim]
+    deletions: list[c.TrimSeries | c.ExpireVersions]
     held: list[HeldSeries]
 
 
 class SeriesKeeper:
     """Used only on the event loop."""
 
-    def __init__(self, leader: LeaderCore) -> None:
-        self._leader = leader
+    def __init__(self, leader: LeaderCore, definitions: Definitions, validator: Validator) -> None:
+        self._leader, self._definitions, self._validator = leader, definitions, validator
         self._ran_at: int | None = None  # monotonic ms
+        self._settling = asyncio.Lock()
+        self._wanted: tuple[Kinds | None, KeepRules] = (None, keep_rules.NONE)  # of the definition in force
         self.held: list[HeldSeries] = []
+        self.problem = ""  # about a change of the definition that has not taken effect
+
+    # -- the rules -----------------------------------------------------------------------------------------------------
+
+    async def settle(self, *, may_delete: bool = False) -> KeepRules:
+        """Brings the queue's rules up to date, and returns them. It precedes every entry that depends on them."""
+        leader = self._leader
+        async with self._settling:
+            stored, rules, losses = await self._decide(may_delete=may_delete)
+            if rules.text != (stored or keep_rules.NONE).text and leader.voters().are_upgraded:
+                await leader.propose(c.SetKeepRules(leader.now_ms(), rules.text))
+            remedy = "to accept that, repeat p2pctl jobs apply FILE or --reset with --allow-delete"
+            problem = f"the definition would delete {losses}, so the earlier `keep` stays; {remedy}"
+            self.problem = problem if losses.kinds else ""
+            return rules
+
+    async def usable_keep(self, keep: int) -> int:
+        """The value for `PutFiles.keep`."""
+        if not (keep and self._leader.voters().are_upgraded):
+            return 0
+        await self.settle()
+        return keep
+
+    async def consequences(self, kinds: Kinds) -> Consequences:
+        """What it would do to put these kinds in force."""
+        present = (await self._decide(may_delete=False)).rules
+        defined = await self._of_definition(kinds)
+
+        def compare(reader: QueueReader) -> Consequences:
+            rules = wanted_rules.completed(defined, kinds, reader.series.schedules_of_users(), present)
+            return Consequences(reader.series.losses(present, rules), reader.series.notices(present, rules))
+
+        return await self._leader.ask(compare)
+
+    async def _of_definition(self, kinds: Kinds) -> KeepRules:
+        history = await self._definitions.versions()
+        return await self._validator.run(partial(wanted_rules.of_definition, kinds, history))
+
+    async def _decide(self, *, may_delete: bool) -> _Decision:
+        kinds, is_readable = self._leader.kinds, not self._definitions.unreadable
+        if self._wanted[0] is not kinds:
+            self._wanted = (kinds, await self._of_definition(kinds))
+        defined = self._wanted[1]
+
+        def decide(reader: QueueReader) -> _Decision:
+            stored = reader.series.rules()
+            # Until its first rules are stored, the queue has applied this definition, but without its aliases.
+            earlier = stored or defined._replace(former_names={})
+            schedules = reader.series.schedules_of_users()
+            rules = wanted_rules.completed(defined, kinds, schedules, earlier) if is_readable else earlier
+            losses = reader.series.losses(rules if may_delete else earlier, rules)
+            return _Decision(stored, wanted_rules.without_losses(rules, earlier, losses), losses)
+
+        return await self._leader.ask(decide)
+
+    # -- deleting ------------------------------------------------------------------------------------------------------
 
     async def run(self, *, at_once: bool = False) -> None:
-        """Does nothing soon after the previous run, unless `at_once` is set."""
-        leader, now = self._leader, self._leader.mono_ms()
-        if not any(kind.keep for kind in leader.kinds.by_name.values()):
-            self.held = []
-            return
-        if not at_once and self._ran_at is not None and now - self._ran_at < LEAST_PAUSE_MS:
+        """Deletes nothing soon after the previous run, unless `at_once` is set."""
+        leader, now, kinds = self._leader, self._leader.mono_ms(), self._leader.kinds
+        is_early = not at_once and self._ran_at is not None and now - self._ran_at < LEAST_PAUSE_MS
+        if is_early and self._wanted[0] is kinds:
             return
         self._ran_at = now
-        kinds = leader.kinds
-        trims, self.held = await leader.ask(partial(_plan, kinds, leader.now_ms()))
-        for trim in trims[:MOST_SERIES]:
+        deletions, self.held = await leader.ask(partial(_plan, await self.settle(), kinds, leader.now_ms()))
+        for command in deletions[:MOST_SERIES] if leader.voters().are_upgraded else ():
             for _ in range(MOST_ENTRIES):
                 async with leader.forgetting:
                     # A new definition may have a larger `keep`, or another reader.
-                    if kinds is not leader.kinds or await self._trim(trim) < AT_ONCE:
+                    if kinds is not leader.kinds or await self._delete(command) < AT_ONCE:
                         break
 
-    async def _trim(self, command: c.Trim) -> int:
+    async def _delete(self, command: c.TrimSeries | c.ExpireVersions) -> int:
         trimmed: Trimmed = await self._leader.propose(command)
         for hook in self._leader.hooks.trimmed if trimmed.deleted else ():
             hook(trimmed)
         return trimmed.deleted
-
-    async def first_unused(self, name: str) -> int:
-        """The first version of a name that a reader of ``@new`` has yet to use, or 0 if it has no such reader."""
-        readers = [series for series, read in _readers_of_new(self._leader.kinds) if read == name]
-        if not readers:
-            return 0
-        return 1 + await self._leader.ask(
-            lambda reader: min(reader.series.last_used(series, name) for series in readers)
-        )
 
     def why_job_waits(self, job: JobSpec) -> str:
         """Why a loop or a schedule must not submit this job now, or ""."""
@@ -93,37 +161,18 @@ class SeriesKeeper:
         return next(held, "")
 
 
-def _plan(kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:
-    slowest: dict[str, tuple[int, str]] = {}  # by name: the last version that all readers have used, and who is behind
-    for series, name in _readers_of_new(kinds):
-        position = (reader.series.last_used(series, name), series.key)
-        slowest[name] = min(slowest.get(name, position), position)
-    used = {name: version for name, (version, _) in slowest.items()}
-    plan = _Plan([], [])
-    keeps = {name: kind.keep for name, kind in kinds.by_name.items() if kind.keep is not None}
+def _plan(rules: KeepRules, kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:
+    plan = _Plan([c.ExpireVersions(now_ms)] if reader.series.expired(now_ms) else [], [])
+    keeps = {name: keep for name, keep in rules.keeps.items() if keep is not None and name in kinds.by_name}
     for name, keep in keeps.items():
-        for key in reader.series.keys(name):
-            if key == name and kinds.by_name[name].has_varied_example:
+        for series, keys in reader.series.of_kind(rules, name).items():
+            if series == name and kinds.by_name[name].has_varied_example:
                 continue  # users' own recurring jobs, from when the kind was only a template
-            surplus = reader.series.surplus(key, keep, used)
-            if surplus.versions or surplus.jobs:
-                of_series = tuple((files, used[files]) for files in surplus.names if files in used)
-                plan.trims.append(c.Trim(now_ms, key, keep, of_series))
+            surplus = reader.series.surplus(rules, keys, keep)
+            if surplus.versions or any(reader.series.old_jobs(key, keep) for key in keys):
+                plan.deletions.append(c.TrimSeries(now_ms, name, series))
             for files in surplus.unused:
-                behind = slowest[files][1]
+                _, behind = reader.series.slowest_reader(rules, files)
                 why = f"{files} has more versions than `keep` ({keep:,}) that {behind} has not used yet"
-                plan.held.append(HeldSeries(name, key, files, why))
+                plan.held.append(HeldSeries(name, series, files, why))
     return plan
-
-
-@lru_cache(maxsize=1)
-def _readers_of_new(kinds: Kinds) -> list[tuple[JobSeries, str]]:
-    """Each series that reads a name through ``@new``, with that name."""
-    readers = []
-    for name, kind in kinds.by_name.items():
-        for params in kind.combinations() if kind.trigger else ():
-            with suppress(ValueError):  # the populator reports that the kind cannot be submitted
-                inputs = name_params.filled_inputs(kind.inputs, kind.param_texts(params))
-                late = filter(None, map(choices.parse, inputs.values()))
-                readers += [(kind.series(name, params), choice.name) for choice in late if choice.form == choices.NEW]
-    return readers

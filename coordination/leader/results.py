@@ -63,7 +63,7 @@ class ResultRecorder:
             now = self._clock.now_ms()
             finish = partial(
                 c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True, projects=True, lineage=True,
-                times=True,
+                times=True, descent=True,
             )  # fmt: skip
             parts = [finish(part, rulings=rulings_of(part, rulings)) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._leader.send_together(parts), strict=True):

@@ -200,9 +200,7 @@ CREATE TABLE IF NOT EXISTS lineage (
     PRIMARY KEY (name, version)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS lineage_of_series ON lineage (series, name, version);
-CREATE TRIGGER IF NOT EXISTS lineage_follows_its_version AFTER DELETE ON files BEGIN
-    DELETE FROM lineage WHERE name = old.name AND version = old.version;
-END;
+CREATE INDEX IF NOT EXISTS lineage_of_job ON lineage (job);
 CREATE TABLE IF NOT EXISTS tracked_jobs (
     seq INTEGER PRIMARY KEY, series TEXT NOT NULL, outcome TEXT NOT NULL,
     place INTEGER NOT NULL                     -- rises with each job of its series and outcome; clocks may go back
@@ -239,9 +237,63 @@ CREATE TABLE IF NOT EXISTS version_times (
     name TEXT NOT NULL, version INTEGER NOT NULL, times TEXT NOT NULL, root TEXT, PRIMARY KEY (name, version)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS version_times_by_root ON version_times (root) WHERE root IS NOT NULL;
-CREATE TRIGGER IF NOT EXISTS times_follow_their_version AFTER DELETE ON files BEGIN
+-- Of a version that a job has made. `ancestors` is JSON (coordination/queue/versions/descent), `same_as` is the first of
+-- the consecutive versions with this content, and `definition` has submitted the job.
+CREATE TABLE IF NOT EXISTS version_facts (
+    name TEXT NOT NULL, version INTEGER NOT NULL, ancestors TEXT NOT NULL, same_as INTEGER NOT NULL, definition INTEGER,
+    PRIMARY KEY (name, version)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS versions_of_definition ON version_facts (name, definition, version);
+-- The tags that users have given. An empty one is a pin.
+CREATE TABLE IF NOT EXISTS version_holds (
+    name TEXT NOT NULL, version INTEGER NOT NULL, tag TEXT NOT NULL, PRIMARY KEY (name, version, tag)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS version_holds_by_tag ON version_holds (name, tag, version);
+-- Of a job or an array. `inputs` lists the versions that were fixed before its start, and `published` is JSON.
+CREATE TABLE IF NOT EXISTS job_descent (
+    seq INTEGER PRIMARY KEY, ancestors TEXT NOT NULL, known_cuts INTEGER NOT NULL, inputs TEXT NOT NULL,
+    published TEXT NOT NULL DEFAULT '{}'
+);
+-- Each roll-back, and each drop of a name's newest version. `positions` is JSON: the rows of `used_versions` before it.
+CREATE TABLE IF NOT EXISTS cuts (
+    n INTEGER PRIMARY KEY, name TEXT NOT NULL, last INTEGER NOT NULL, positions TEXT NOT NULL
+);
+-- The columns of `files`, and the `series` that the version had in `lineage`.
+CREATE TABLE IF NOT EXISTS withdrawn_versions (
+    name TEXT NOT NULL, version INTEGER NOT NULL, root TEXT NOT NULL, size INTEGER NOT NULL, files INTEGER NOT NULL,
+    kind TEXT NOT NULL, tags TEXT NOT NULL, copies INTEGER NOT NULL, at_ms INTEGER NOT NULL,
+    series TEXT NOT NULL, cut INTEGER NOT NULL, withdrawn_ms INTEGER NOT NULL,
+    PRIMARY KEY (name, version)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS withdrawn_by_root ON withdrawn_versions (root);
+CREATE INDEX IF NOT EXISTS withdrawn_by_age ON withdrawn_versions (withdrawn_ms);
+-- The rows about a version stay while it moves between those two tables. 0.6.0 creates the first two triggers.
+DROP TRIGGER IF EXISTS lineage_follows_its_version;
+DROP TRIGGER IF EXISTS times_follow_their_version;
+CREATE TRIGGER IF NOT EXISTS rows_follow_their_version AFTER DELETE ON files
+WHEN NOT EXISTS (SELECT 1 FROM withdrawn_versions WHERE name = old.name AND version = old.version) BEGIN
+    DELETE FROM lineage WHERE name = old.name AND version = old.version;
     DELETE FROM version_times WHERE name = old.name AND version = old.version;
+    DELETE FROM version_facts WHERE name = old.name AND version = old.version;
+    DELETE FROM version_holds WHERE name = old.name AND version = old.version;
 END;
+CREATE TRIGGER IF NOT EXISTS rows_follow_their_withdrawn_version AFTER DELETE ON withdrawn_versions
+WHEN NOT EXISTS (SELECT 1 FROM files WHERE name = old.name AND version = old.version) BEGIN
+    DELETE FROM lineage WHERE name = old.name AND version = old.version;
+    DELETE FROM version_times WHERE name = old.name AND version = old.version;
+    DELETE FROM version_facts WHERE name = old.name AND version = old.version;
+    DELETE FROM version_holds WHERE name = old.name AND version = old.version;
+END;
+-- One row (coordination/queue/versions/keep_rules).
+CREATE TABLE IF NOT EXISTS keep_rules (n INTEGER PRIMARY KEY, former_names TEXT NOT NULL, body TEXT NOT NULL);
+-- The newest version of each name that a `keep` has deleted, and what recurring jobs have missed
+-- (coordination/queue/versions/gaps).
+CREATE TABLE IF NOT EXISTS trimmed_names (
+    name TEXT PRIMARY KEY, version INTEGER NOT NULL, at_ms INTEGER NOT NULL
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS missed_versions (
+    kind TEXT NOT NULL, name TEXT NOT NULL, text TEXT NOT NULL, at_ms INTEGER NOT NULL, PRIMARY KEY (kind, name)
+) WITHOUT ROWID;
 -- What recurring work has left undone since it last succeeded (coordination/queue/tables/streaks).
 CREATE TABLE IF NOT EXISTS streaks (
     type TEXT NOT NULL, name TEXT NOT NULL,

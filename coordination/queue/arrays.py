@@ -27,6 +27,17 @@ CACHED = 1_000  # finished arrays kept in memory
 UNSTARTED, UNFINISHED = ("waiting", "pending"), ("waiting", "pending", "claimed", "running")
 STATES = (*UNFINISHED, "completed", "failed", "cancelled")
 
+_OF_ARRAYS = (
+    "arrays",
+    "needed_files",
+    "kept_jobs",
+    "deleted_files",
+    "watched",
+    "image_pins",
+    "url_pins",
+    "job_descent",
+)
+
 
 @dataclass(slots=True)
 class Array:
@@ -199,7 +210,7 @@ class ArrayTable:
 
     def forget(self, array: Array) -> None:
         """Deletes an array, once none of its members is left."""
-        for table in ("arrays", "needed_files", "kept_jobs", "deleted_files", "watched", "image_pins", "url_pins"):
+        for table in _OF_ARRAYS:
             self._run(f"DELETE FROM {table} WHERE seq = ?", (array.seq,))  # noqa: S608 - a constant
         del self._sizes[array.seq]
         self._seqs.remove(array.seq)

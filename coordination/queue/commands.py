@@ -34,6 +34,9 @@ LATER: dict[str, tuple[str, ...]] = {
     "DeleteFiles": ("consumers",),
     "RetryMany": ("revives",),
     "Watch": ("has_one_count",),
+    "Finish": ("descent",),
+    "PutFiles": ("descent",),
+    "DropFiles": ("descent", "alone", "may_empty"),
 }
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
@@ -329,6 +332,8 @@ class Finish:
     `lineage` publishes with `PutFiles.numbers_once` and `PutFiles.job`, and warns if the job's start was stale.
 
     `times` stores the modification times that `AttemptDone.outputs` has.
+
+    `descent`, here and in other commands, turns on the present rules for versions (`versions.names`).
     """
 
     at_ms: int
@@ -340,6 +345,7 @@ class Finish:
     projects: bool = False
     lineage: bool = False
     times: bool = False
+    descent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -693,15 +699,11 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class PutFiles:
-    """Adds a file tree as the newest version of a name. If the newest version already has this root, only its other
-    fields are updated. Versions beyond the newest `keep` are dropped (0 keeps all).
+    """Offers a file tree as the newest version of a name (`versions.making`). `job` is the completed job whose outputs
+    it is, or empty for an upload. Versions beyond the newest `keep` are deleted unless they are held (0 keeps all).
 
     `user` becomes the owner of a new name. With `only_own`, the command is rejected if the name exists and `user` is
-    not its owner.
-
-    With `numbers_once`, a new version never gets the number of a dropped one, and equal content keeps its date. `keep`
-    then spares what unfinished jobs have chosen late, and the versions from `spares_from` on, unless that is 0. `job`
-    is the job whose outputs the tree is."""
+    not its owner. `numbers_once` and `spares_from` affect only the rules before `descent`."""
 
     at_ms: int
     name: str
@@ -718,12 +720,14 @@ class PutFiles:
     job: str = ""
     spares_from: int = 0
     times: str = ""  # of a new version; see `coordination.jobs.values.file_times`
+    descent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class DropFiles:
     """Drops one version of a name, or all versions if `version` is 0. `only_own` is as in `PutFiles`. With
-    `by_hand`, the queue remembers their numbers and contents."""
+    `by_hand`, the queue remembers their numbers and contents. It then rejects a version with descendants, unless that
+    goes `alone`, and the last version from which a trainer continues, unless it `may_empty` the name."""
 
     at_ms: int
     name: str
@@ -731,12 +735,66 @@ class DropFiles:
     user: str = ""
     only_own: bool = False
     by_hand: bool = False
+    descent: bool = False
+    alone: bool = False
+    may_empty: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RollBack:
+    """Makes `version` the newest of its name (`versions.rolling_back`), and returns a `RollBackPlan`. The other fields
+    are as in `DropFiles` and `Submit`."""
+
+    at_ms: int
+    name: str
+    version: int
+    user: str = ""
+    only_own: bool = False
+    may_empty: bool = False
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MarkVersion:
+    """Adds and removes tags of a version. The empty tag is its pin. `only_own` is as in `PutFiles`."""
+
+    at_ms: int
+    name: str
+    version: int
+    add: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()
+    user: str = ""
+    only_own: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SetKeepRules:
+    """Replaces the rules by which versions are deleted. `rules` is JSON (`versions.keep_rules`)."""
+
+    at_ms: int
+    rules: str
+
+
+@dataclass(frozen=True, slots=True)
+class TrimSeries:
+    """Deletes some of the versions and jobs of a series that are beyond its kind's `keep`, and returns `Trimmed`."""
+
+    at_ms: int
+    kind: str
+    series: str
+
+
+@dataclass(frozen=True, slots=True)
+class ExpireVersions:
+    """Deletes some of the versions that were withdrawn a day ago, and returns `Trimmed`."""
+
+    at_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Trim:
-    """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns `Trimmed`.
-    `used` has pairs of a name and a version (see `versions.keeping`)."""
+    """Only in stored entries. It is `TrimSeries`, with pairs of a name and the last version that its readers have
+    `used`."""
 
     at_ms: int
     series: str
@@ -746,7 +804,7 @@ class Trim:
 
 @dataclass(frozen=True, slots=True)
 class Withdraw:
-    """Cancels those of these jobs of the populator that it can submit again without loss (`versions.withdrawing`). The
+    """Cancels those of these jobs of the populator that it can submit again without loss (`versions.replacing`). The
     result is their number, summed over all entries with this `key`."""
 
     at_ms: int
@@ -879,7 +937,8 @@ Command = (
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage | PinUrl | NoteWaiting | Trim | Watch | Observe | Withdraw
+    | PinImage | PinUrl | NoteWaiting | Trim | Watch | Observe | Withdraw | RollBack | MarkVersion | SetKeepRules
+    | TrimSeries | ExpireVersions
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

@@ -32,7 +32,7 @@ from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobStat
 from coordination.jobs.values import services
 from coordination.migrations import journal_entries, queue_file
 from coordination.queue import commands as c
-from coordination.queue import failed_attempts, origins, publishing, retry, specs, traits
+from coordination.queue import failed_attempts, origins, retry, specs, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.claimed import Claimed
@@ -72,8 +72,9 @@ from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import keeping, withdrawing
+from coordination.queue.versions import keeping, replacing
 from coordination.queue.versions.choosing import Gone, Window
+from coordination.queue.versions.names import Names
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
 
 S = JobState
@@ -210,7 +211,12 @@ class QueueState:
             c.Lay: self._on_lay,
             c.PutFiles: self._on_put_files,
             c.DropFiles: self._on_drop_files,
+            c.RollBack: self._on_roll_back,
+            c.MarkVersion: lambda _, command: self._names.mark(command),
+            c.SetKeepRules: lambda _, command: self._names.set_rules(command),
             c.Trim: self._on_trim,
+            c.TrimSeries: self._on_trim,
+            c.ExpireVersions: lambda _, command: self._names.expire(self.now_ms),
             c.Withdraw: self._on_withdraw,
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
@@ -239,6 +245,7 @@ class QueueState:
         self._components = Components(self._run, self._arrays, self._deps)
         self.parts = Parts(self._run)
         self._files = FileTable(self._run)
+        self._names = Names(self._run, self._files)
         self._streaks = Streaks(self._run)
         self._tracking = Tracking(self._run, self._streaks)
         self._recording = Recording(self._run, self._tracking.unfinished.__contains__, self._schedule_of)
@@ -728,6 +735,8 @@ class QueueState:
             self._seq += 1
             seq = self._seq
             self._notifications.watch(seq, (job,))
+            if job.files:
+                self._names.note_sources(seq, job.spec)
         broken, waits = found
         if job.files:
             self._files.need(seq, job.files)
@@ -804,6 +813,7 @@ class QueueState:
         self._seq += 1
         array = self._arrays.add(self._seq, job, self.now_ms)
         self._files.need(array.seq, job.files)
+        self._names.note_sources(array.seq, job.spec)
         self._notifications.watch(array.seq, (job,))
         self._seq += array.size
         broken, waits = self._deps.of(job.depends_on)
@@ -1000,8 +1010,10 @@ class QueueState:
     def _choose_inputs(self, seq: int) -> dict[str, Window]:
         """Prepares a tracked job for its claim, and returns its windows. A job that cannot start is ended instead."""
         row = self._row_by_seq(seq)
+        if row.state != S.PENDING:
+            return {}
         try:
-            return self._tracking.prepare(seq, row.kind, self.now_ms) if row.state == S.PENDING else {}
+            return self._tracking.prepare(seq, row.kind, self.now_ms, with_descent=self._names.is_upgraded)
         except NotDue:
             self._cancel(row, "the versions that triggered it were dropped or used before it started")
         except Gone as gone:
@@ -1190,9 +1202,11 @@ class QueueState:
             return None  # a repeated report
         if item.ok and row.is_service and rank <= 0:
             item = retry.as_failure(item)
+        if item.ok and rank <= 0 and row.seq in self._tracking.unfinished:
+            item = self._tracking.with_warnings(row.seq, item)
         if item.ok and traits.may_publish(self.lanes.requires[row.shape]):
             versions = self._files.added
-            item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms, lineage=command.lineage)
+            item = self._names.publish(row.seq, item, command, self.now_ms)
             if self._files.added > versions:
                 self._recording.published_by(row, item, self.now_ms)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
@@ -1722,6 +1736,7 @@ class QueueState:
         if not self.gates.open(seq):
             return
         self._files.need(seq, command.files)
+        self._names.note_sources(seq, command.spec)
         if seq in self._arrays:
             array = self._arrays.at(seq)
             if problem:
@@ -1762,16 +1777,32 @@ class QueueState:
         return unfinished - self.unfinished_total - self._arrays.to_come  # includes cancelled dependents
 
     def _on_put_files(self, index: int, command: c.PutFiles) -> PutAnswer | Refused:
-        made = self._files.put(command, self.now_ms)
+        made = self._names.put(command, self.now_ms)
         if not isinstance(made, Refused) and made["created"]:
             self._recording.put(command, made["version"], self.now_ms)
         return made
 
     def _on_drop_files(self, index: int, command: c.DropFiles) -> int | Refused:
-        dropped = self._files.drop(command)
+        dropped = self._names.drop(command)
         if not isinstance(dropped, Refused):
             self._recording.dropped(command, self.now_ms)
         return dropped
+
+    def _on_roll_back(self, index: int, command: c.RollBack) -> Any:
+        first = self._remembered(command.key, digest := f"roll back {command.name}@{command.version}")
+        if first is not None:
+            return first
+        try:
+            plan, readers = self._names.roll_back(command, self.now_ms)
+        except Refused as refused:
+            return refused
+        reason = f"{causes.ROLLED_BACK} to {command.name}@{command.version}, and this job has read a later version"
+        for id in readers:
+            self._on_cancel(index, c.Cancel(self.now_ms, (id,), reason))
+            replacing.note_replaced(self._run, id)
+        self._recording.rolled_back(command, plan, self.now_ms)
+        self._remember(command.key, digest, plan)
+        return plan
 
     def _on_change_access(self, index: int, command: c.ChangeAccess) -> Refused | None:
         refused = access_table.change(self._run, command)
@@ -1785,19 +1816,18 @@ class QueueState:
         self._note_deleted(gone)
         return old
 
-    def _on_trim(self, index: int, command: c.Trim) -> keeping.Trimmed:
+    def _on_trim(self, index: int, command: c.Trim | c.TrimSeries) -> keeping.Trimmed:
         self._flush()  # an array may have finished earlier in this batch
-        surplus = keeping.surplus(self._run, command.series, command.keep, dict(command.used))
-        return keeping.delete(self._run, surplus, lambda jobs: self._note_deleted(self._pruning.delete(jobs)))
+        return self._names.trim(command, lambda jobs: self._note_deleted(self._pruning.delete(jobs)))
 
     def _on_withdraw(self, index: int, command: c.Withdraw) -> Any:
         withdrawn = self._remembered(command.key, "withdraw") or 0
         if isinstance(withdrawn, Refused):
             return withdrawn
         for row in map(self._row, command.ids):
-            if row is not None and withdrawing.may_withdraw(self._run, row.seq):
+            if row is not None and replacing.may_replace(self._run, row.seq):
                 self._cancel_unstarted(row, command.reason)
-                withdrawing.note_withdrawn(self._run, row.seq)
+                replacing.note_replaced(self._run, row.id)
                 withdrawn += 1
         self._remember(command.key, "withdraw", withdrawn)
         return withdrawn

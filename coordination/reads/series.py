@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from coordination.jobs.kinds import Kind
 from coordination.jobs.series import KEY_PREFIX, JobSeries
-from coordination.queue.versions import keeping, withdrawing
+from coordination.queue.versions import gaps, keep_rules, keeping, replacing
 from coordination.queue.versions.series import count_unused, last_used
+from coordination.reads import keep_changes
 
 _ROWS = (
     "SELECT key, populated_ms, stale_starts, "
@@ -44,6 +47,7 @@ class SeriesRow(NamedTuple):
 class Triggered(NamedTuple):
     """An unfinished job that a trigger has submitted."""
 
+    kind: str
     series: str
     axes: str
     id: str
@@ -55,9 +59,29 @@ class SeriesReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
         self.last_used = partial(last_used, run)
+        self.rules = partial(keep_rules.stored, run)
+        self.of_kind = partial(keeping.series_of_kind, run)
         self.surplus = partial(keeping.surplus, run)
-        self.populated_jobs = partial(withdrawing.unfinished_jobs, run)
-        self.may_withdraw = partial(withdrawing.may_withdraw, run)
+        self.old_jobs = partial(keeping.old_jobs, run)
+        self.slowest_reader = partial(keeping.slowest_reader, run)
+        self.expired = partial(keeping.expired, run)
+        self.losses = partial(keep_changes.losses, run)
+        self.notices = partial(keep_changes.notices, run)
+        self.recent_gaps = partial(gaps.recent, run)
+        self.populated_jobs = partial(replacing.unfinished_jobs, run)
+        self.may_replace = partial(replacing.may_replace, run)
+
+    def schedules_of_users(self) -> list[str]:
+        """The bodies of those that are not part of the definition."""
+        return [body for (body,) in self._run("SELECT body FROM schedules WHERE origin <> 'file'", ())]
+
+    def totals(self) -> Counter[tuple[str, str]]:
+        """The queue's totals. Those of a renamed kind include its former names, so its `total` and its seeds go on."""
+        heirs = {name: kind for kind, names in keep_rules.former_names(self._run).items() for name in names}
+        totals = Counter[tuple[str, str]]()
+        for kind, what, jobs in self._run("SELECT kind, what, n FROM totals", ()):
+            totals[heirs.get(kind, kind), what] += jobs
+        return totals
 
     def keys(self, kind: str) -> list[str]:
         """Includes the series of earlier definitions."""
@@ -73,7 +97,9 @@ class SeriesReads:
         return at_ms
 
     def triggered(self, kind: str) -> list[Triggered]:
-        return [Triggered(*row) for row in self._run(_TRIGGERED, (KEY_PREFIX + kind, kind))]
+        """Includes the jobs of its former names."""
+        names = (kind, *keep_rules.former_names(self._run).get(kind, ()))
+        return [Triggered(name, *row) for name in names for row in self._run(_TRIGGERED, (KEY_PREFIX + name, name))]
 
     def unfinished(self) -> dict[tuple[str, str], int]:
         """The number of unfinished jobs, by series and state."""
@@ -88,8 +114,10 @@ class SeriesReads:
         jobs: int = self._run(_RECURRING, ()).fetchall()[0][0]
         return jobs
 
-    def unused(self, series: JobSeries, trigger: Mapping[str, int]) -> dict[str, int]:
+    def unused(self, kind: Kind, series: JobSeries, trigger: Mapping[str, int]) -> dict[str, int]:
         """The number of unused versions of each name, counted no further than the trigger needs."""
+        windows = kind.windows_of(series)
         return {
-            name: count_unused(self._run, name, self.last_used(series, name), most) for name, most in trigger.items()
+            name: count_unused(self._run, name, self.last_used(series, name), most, in_window=name in windows)
+            for name, most in trigger.items()
         }

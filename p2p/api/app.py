@@ -30,7 +30,17 @@ from p2p.api.routes import (
     withheld_variables,
 )
 from p2p.api.routes.access import audit, authority, cluster_token, confinement, invites, quotas, removal, secrets, users
-from p2p.api.routes.files import directory, disk, downloads, job_space, named_downloads, outputs, trees, untrusted
+from p2p.api.routes.files import (
+    directory,
+    disk,
+    downloads,
+    job_space,
+    named_downloads,
+    outputs,
+    trees,
+    untrusted,
+    version_changes,
+)
 from p2p.api.routes.files import names as files
 from p2p.api.routes.jobs import (
     definition,
@@ -183,7 +193,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
-        directory, files, graph, retention, removal, cluster_token, authority,
+        directory, files, version_changes, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, drift, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
         withheld_variables, definition, fleet_history, named_downloads, summary,

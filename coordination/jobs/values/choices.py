@@ -76,6 +76,16 @@ def parse_single(text: str) -> Single:
     return Single(choice.name, tag="" if choice.form == LATEST else choice.form)
 
 
+def check_tag(tag: str) -> str:
+    """Raises ValueError for a tag that ``NAME@TAG`` would read as something else."""
+    if _NUMBER.fullmatch(tag) or _LIKE_WINDOW.fullmatch(tag) or tag == NEW or tag.lower() in (LATEST, "newest"):
+        problem = (
+            f"{tag!r} cannot be a tag, because NAME@{tag} means a version's number, a window or the newest version"
+        )
+        raise ValueError(f"{problem}; use another word, such as release-{tag}")
+    return tag
+
+
 def is_late(text: str) -> bool:
     """False for a URL, a plain name or a version's number."""
     return "://" not in text and not _NUMBER.fullmatch(text.partition("@")[2].partition("=")[0])

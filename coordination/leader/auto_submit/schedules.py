@@ -195,7 +195,7 @@ class Scheduler:
                 self._skipped[name] = f"schedule {name} of jobs.yaml is skipped: {error}"
                 log.error("%s", self._skipped[name])  # the others continue
         for name, row in existing.items():
-            if row["origin"] == FILE and name not in from_file:
+            if row["origin"] == FILE and (name not in from_file or name in self._skipped):
                 await self.drop(name, origin=FILE)
 
     async def run_due(self) -> int:

@@ -34,7 +34,7 @@ class SubmissionState:
         unfinished = Counter[str]()
         for state, name, _group, jobs in reader.counts():
             unfinished[name] += 0 if state in FINISHED else jobs
-        totals = reader.totals()
+        totals = reader.series.totals()
         failing = {key: streak for key, streak in reader.streaks.of_type(SERIES).items() if streak.failures}
         counts = {}
         for name, kind in self.kinds.by_name.items():
@@ -84,12 +84,13 @@ class SubmissionState:
                 trigger = kind.trigger_of(series)
             except InvalidInput:  # its submission reports that
                 trigger = {}
-            # After a change of the params of `vary`, a job of an earlier series may be using the same versions.
-            earlier_job = next((job.id for job in triggered if job.axes != series.axes), "")
+            # After a new name or other params in `vary`, a job of an earlier series may be using the same versions.
+            earlier_job = next((job.id for job in triggered if (job.kind, job.axes) != (name, series.axes)), "")
+            unused = reader.series.unused(kind, series, trigger)
             states[series.key] = replace(
                 self._state(series.key, rows.get(series.key, SeriesRow()), failing),
                 triggered_job=own_jobs.get(series.key, earlier_job),
-                unused={files: (has, trigger[files]) for files, has in reader.series.unused(series, trigger).items()},
+                unused={files: (has, trigger[files]) for files, has in unused.items()},
             )
         return states
 

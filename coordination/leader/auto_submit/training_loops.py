@@ -40,7 +40,7 @@ class TrainingLoopRunner:
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
-        self._kept: dict[str, str] = {}  # loop -> the job whose outputs became its state
+        self._kept: dict[str, str] = {}  # loop -> the last job whose outputs were offered as its state
         self._definition = ""  # the digest of the one whose loops the present turn advances
         self.why: dict[str, str] = {}  # status message by group
         self.paused: list[str] = []  # a message for each loop that needs an operator
@@ -86,7 +86,7 @@ class TrainingLoopRunner:
         )
         step, trouble = iterations.next_step(loop, progress, last, self._kept.get(name, "")), ""
         if last is not None and step is iterations.IterationStep.KEEP:
-            trouble = await self._keep(name, loop, last, progress.version)
+            trouble = await self._keep(name, loop, last)
             if not trouble:
                 return await self._advance(name, loop, force=force)
         if last is not None and step is iterations.IterationStep.PAUSED:
@@ -131,8 +131,9 @@ class TrainingLoopRunner:
             self._pause(name, why)
         return 0
 
-    async def _keep(self, name: str, loop: TrainingLoop, last: iterations.LastJob, version: int) -> str:
-        """Stores the last job's outputs as the version after `version`. Returns an error message, or ""."""
+    async def _keep(self, name: str, loop: TrainingLoop, last: iterations.LastJob) -> str:
+        """Offers the last job's outputs as the next state. If a user has changed the state meanwhile, the queue leaves
+        it as it is. Returns an error message, or ""."""
         left = next((output for output in last.record["outputs"] if output["ok"]), None)
         if left is None:
             return f"job {last.id} wrote nothing to $P2P_OUTPUT_DIR"
@@ -154,21 +155,14 @@ class TrainingLoopRunner:
             tags=iterations.tags_of(loop, last)
             + await self._dispatcher.ask(lambda reader: reader.sources.origin_tags(last.id)),
             copies=0,
-            keep=KEPT_VERSIONS,
+            keep=await self._dispatcher.keeper.usable_keep(KEPT_VERSIONS),
             numbers_once=True,
             job=last.id,
-            spares_from=await self._dispatcher.keeper.first_unused(name_of(name)),
             times=left.get("times", ""),
+            descent=True,
         )
-        made = await self._dispatcher.propose(command)
+        await self._dispatcher.propose(command)
         self._kept[name] = last.id
-        before = await self._dispatcher.ask(
-            lambda reader: reader.files.newest_up_to(name_of(name), made["version"] - 1)
-        )
-        if (before.version if before else 0) != version and (made["created"] or made["version"] != version):
-            # A user dropped or replaced the state in the meantime, and that change takes precedence.
-            undo = c.DropFiles(self._dispatcher.now_ms(), name_of(name), made["version"], by_hand=True)
-            await self._dispatcher.propose(undo)
         return ""
 
     async def _what_failed(self, record: Mapping[str, Any]) -> str:

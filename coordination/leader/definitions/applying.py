@@ -23,6 +23,7 @@ from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting.flows import Flow
 from coordination.leader.submitting.named_files import about_promotion
+from coordination.leader.wanted_rules import larger_keep
 from coordination.queue.keys import new_key
 from coordination.queue.tables.definition import Applied
 from coordination.reads.reader import QueueReader
@@ -63,7 +64,8 @@ FileLister = Callable[[str], Awaitable[Mapping[str, object] | None]]
 
 class DefinitionApplier:
     """Used only on the event loop. Each change raises InvalidInput, Refused and OutcomeUnknown. With `replace`, it
-    also replaces the populator's waiting jobs, even if the definition was in force already."""
+    also replaces the populator's waiting jobs, even if the definition was in force already. A change that would delete
+    versions is rejected unless it `may_delete` them."""
 
     def __init__(self, dispatcher: Dispatcher, scheduler: Scheduler, populator: Populating) -> None:
         self._dispatcher = dispatcher
@@ -77,7 +79,8 @@ class DefinitionApplier:
         kinds: Kinds,
         *,
         dry_run: bool,
-        replace: bool = False,
+        replace: bool = True,
+        may_delete: bool = False,
         revert: Revert | None = None,
         list_files: FileLister | None = None,
     ) -> DefinitionPlan:
@@ -89,8 +92,9 @@ class DefinitionApplier:
                 return await self._repeat(revert, done)
             kinds, about_folders = self._with_earlier_folders(kinds)
             kinds = await self._sealed(kinds)
-            plan = await self._plan(kinds, dry_run=dry_run, rejects_mistakes=revert is None)
-            plan["warnings"][:0] = about_folders
+            kinds, about_keeps = self._with_present_keeps(kinds) if revert else (kinds, [])
+            plan = await self._plan(kinds, dry_run=dry_run, may_delete=may_delete, rejects_mistakes=revert is None)
+            plan["warnings"][:0] = [*about_folders, *about_keeps]
             if list_files is not None:
                 await self._compare_code(kinds, plan, list_files)
             earlier = self._definitions.applied
@@ -99,6 +103,8 @@ class DefinitionApplier:
                 if not (dry_run or is_in_force):
                     plan["version"] = versions[0].version + 1 if versions else 1
                     await self._definitions.store(self._record(kinds, plan, revert), kinds)
+                if not dry_run:
+                    await self._settle_keeps()
             if not (dry_run or is_in_force):
                 await self._update_schedules()
             return plan
@@ -109,18 +115,19 @@ class DefinitionApplier:
         kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text))
         return kinds.with_folders(applied.folders)
 
-    async def return_to_files(self, *, dry_run: bool, replace: bool = False) -> DefinitionPlan:
+    async def return_to_files(self, *, dry_run: bool, replace: bool = True, may_delete: bool = False) -> DefinitionPlan:
         """Puts the leader's file in force as it is now."""
         async with self._changing:
             await self._catch_up()
             kinds = await asyncio.to_thread(Kinds.load, self._definitions.file)
-            plan = await self._plan(kinds, dry_run=dry_run)
+            plan = await self._plan(kinds, dry_run=dry_run, may_delete=may_delete)
             plan["warnings"] += _missing_folders(kinds)
             async with self._replacing(kinds, plan, new_key()) if replace else nullcontext():
                 if not dry_run:
                     self._definitions.use_file(kinds)
                     if self._definitions.applied is not None:
                         await self._definitions.store(None, kinds)
+                    await self._settle_keeps()
             if dry_run:
                 return plan
             await self._update_schedules()
@@ -146,7 +153,9 @@ class DefinitionApplier:
             if not self._dispatcher.leads:
                 return [f"{file} has no effect while another node leads; p2pctl jobs apply changes the whole cluster"]
             await self._update_schedules()
-            return [*_missing_folders(kinds), *map(str, await self._mistakes(kinds, required))]
+            await self._dispatcher.keeper.settle()
+            mistakes = map(str, await self._mistakes(kinds, required))
+            return [*_missing_folders(kinds), *mistakes, *filter(None, [self._dispatcher.keeper.problem])]
 
     async def _sealed(self, kinds: Kinds) -> Kinds:
         run = self._dispatcher.submitter.validator.run
@@ -157,12 +166,22 @@ class DefinitionApplier:
     async def _catch_up(self) -> None:
         self._dispatcher.check_leads()
         await self._definitions.refresh()
+        await self._dispatcher.keeper.settle()
+
+    async def _settle_keeps(self) -> None:
+        """The plan has checked what the new definition deletes. A leader that takes over first checks that again."""
+        with suppress(Refused, OutcomeUnknown):
+            await self._dispatcher.keeper.settle(may_delete=True)
 
     def _record(self, kinds: Kinds, plan: DefinitionPlan, revert: Revert | None) -> Applied:
         summary = history.summary_of(plan["changes"], plan["changed_files"])
         now_ms, user = self._dispatcher.now_ms(), CALLER.get().name
         applied = Applied(plan["version"], now_ms, user, kinds.text, kinds.folders, summary)
-        return applied._replace(reverted_to=revert.version, key=revert.key) if revert else applied
+        return (
+            applied._replace(reverted_to=revert.version, key=revert.key, raised_keeps=kinds.raised_keeps)
+            if revert
+            else applied
+        )
 
     @asynccontextmanager
     async def _replacing(self, kinds: Kinds, plan: DefinitionPlan, key: str) -> AsyncIterator[None]:
@@ -231,6 +250,19 @@ class DefinitionApplier:
                 raise kinds.error_at(("kinds", kind), "working_dir", f"the folder {folder} was not sent; {remedy}")
         return kinds.with_folders(folders), warnings
 
+    def _with_present_keeps(self, kinds: Kinds) -> tuple[Kinds, list[str]]:
+        """A revert is for the code. It never lowers a `keep`, because the versions may be needed to recover."""
+        raised = {}
+        for name, present in self._dispatcher.kinds.by_name.items():
+            for known in set(kinds.names).intersection((name, *present.aliases)):
+                kind = kinds.canonical(known)
+                if (keep := larger_keep(present.keep, kinds.by_name[kind].keep)) != kinds.by_name[kind].keep:
+                    raised[kind] = keep
+        return kinds.with_keeps(raised), [
+            f"kinds.{kind}.keep stays {keep or 'off'}, because a revert never lowers it to {kinds.by_name[kind].keep}"
+            for kind, keep in raised.items()
+        ]
+
     async def _check(self, kinds: Kinds, *, rejects_mistakes: bool = False) -> checks.Requirements:
         dispatcher = self._dispatcher
         check = partial(
@@ -238,11 +270,18 @@ class DefinitionApplier:
         )
         return await dispatcher.submitter.validator.run(check)
 
-    async def _plan(self, kinds: Kinds, *, dry_run: bool, rejects_mistakes: bool = False) -> DefinitionPlan:
+    async def _plan(
+        self, kinds: Kinds, *, dry_run: bool, may_delete: bool, rejects_mistakes: bool = False
+    ) -> DefinitionPlan:
         required = await self._check(kinds, rejects_mistakes=rejects_mistakes)
         mistakes = await self._mistakes(kinds, required)
         if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
             raise kinds.error_at(certain.place, certain.field, certain.text)
+        losses, about_versions = await self._dispatcher.keeper.consequences(kinds)
+        if losses.kinds and not may_delete:
+            cause = "by a smaller `keep`, or because a reader of @new is removed"
+            remedy = "to allow that, add --allow-delete, or allow_delete=1 to the query"
+            raise Refused(409, f"this definition would delete {losses}, {cause}; {remedy}", field="keep")
         compare = partial(changes.between, self._dispatcher.kinds, kinds)
         return {
             "version": self._dispatcher.definition_version,
@@ -251,8 +290,10 @@ class DefinitionApplier:
             "changed_files": [],
             "replaced": 0,
             "warnings": [
+                *([f"this definition deletes {losses}"] if losses.kinds else []),
+                *about_versions,
                 *required.warnings,
-                *checks.likely_mistakes(self._dispatcher.kinds, kinds, required),
+                *checks.likely_mistakes(self._dispatcher.kinds, required),
                 *await self._unmet(required),
                 *(str(mistake) for mistake in mistakes if mistake.missing_name not in required.files),
                 *await self._affected_schedules(kinds),
@@ -309,6 +350,8 @@ def _existing(flows: Sequence[Flow], reader: QueueReader) -> set[str]:
     readings = {(reading.name, reading.form) for flow in flows for reading in flow.readings}
     tags = ((name, form) for name, form in readings if form and choices.is_tag(form))
     names = {name for name, _ in readings if reader.files.find(name, 0)}
+    numbers = {(reading.name, reading.number) for flow in flows for reading in flow.readings if reading.number}
+    names |= {f"{name}@{number}" for name, number in numbers if not reader.files.is_gone(name, number)}
     return names | {f"{name}@{tag}" for name, tag in tags if reader.files.select(name, tag, 0)}
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import filterfalse
@@ -14,7 +13,7 @@ from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.series import Submitter
 from coordination.jobs.shell.params import kept_as_text
-from coordination.jobs.training_loops import ITERATION, name_of
+from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.leader.auto_submit import iterations, population
 from coordination.leader.submitting.flows import Flow, flows_of
@@ -76,16 +75,13 @@ def check(kinds: Kinds, now_ms: int, voters: Voters = UPGRADED, *, rejects_mista
     return required
 
 
-def likely_mistakes(old: Kinds, new: Kinds, required: Requirements) -> Iterator[str]:
+def likely_mistakes(old: Kinds, required: Requirements) -> Iterator[str]:
     """Warnings about valid definitions under which the fleet would stay busy in vain."""
     abandoned = _published(old) - {flow.publishes for flow in required.flows}
     for flow in required.flows:
         for name in sorted(abandoned.intersection(reading.name for reading in flow.readings)):
             abandoned.remove(name)
             yield f"{join(*flow.place)} uses the files {name!r}, which no job of this definition publishes any more"
-    for name, loop in new.loops.items():
-        for key in difflib.get_close_matches(ITERATION, loop.until.keys() - {ITERATION}, cutoff=0.8):
-            yield f"loops.{name}.until.{key} must be in the last job's result; did you mean `{ITERATION}`?"
 
 
 def _published(kinds: Kinds) -> set[str]:

@@ -7,15 +7,19 @@ cluster returns.
 from __future__ import annotations
 
 import difflib
+import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from config.typed import Place, join
+from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.training_loops import ITERATION
 from coordination.jobs.values import choices
-from coordination.leader.submitting.flows import Flow
+from coordination.leader.submitting.flows import Flow, flow_of_series
+from coordination.queue.tables.files import MAX_VERSIONS
 
 
 class Mistake(NamedTuple):
@@ -47,18 +51,22 @@ class _Publishers:
 
 
 def mistakes_in(kinds: Kinds, flows: Sequence[Flow], existing: Collection[str]) -> list[Mistake]:
-    """`existing` has those names, and `NAME@TAG`s, among the flows' readings that have a version. Returns one mistake
-    for each field."""
+    """`existing` has those names, and `NAME@TAG`s, among the flows' readings that have a version, and each
+    `NAME@NUMBER` that exists or is yet to come. Returns one mistake for each field."""
     publishers = _Publishers(flows)
     found: dict[tuple[Place, str], Mistake] = {}
     for mistake in (
         *_unpublished_names(flows, publishers, existing),
         *_missing_tags(flows, existing),
+        *_deleted_numbers(flows, existing),
         *_cycles(flows, publishers, existing),
         *_short_keeps(kinds, flows, publishers),
         *_missing_keeps(kinds),
         *_keeps_without_effect(kinds, flows),
+        *_too_many_versions(kinds, flows),
+        *_shared_models(kinds, flows),
         *_fixed_seeds(kinds),
+        *_misspelled_ends(kinds),
     ):
         earlier = found.get(key := (mistake.place, mistake.field))
         found[key] = mistake if earlier is None or mistake.is_certain > earlier.is_certain else earlier
@@ -92,6 +100,14 @@ def _missing_tags(flows: Sequence[Flow], existing: Collection[str]) -> Iterator[
                 is_typo = bool(difflib.get_close_matches(form.lower(), [choices.LATEST], cutoff=0.75))
                 hint = "did you mean @latest, or a window such as @last2000?" if is_typo else "its jobs wait for one"
                 yield Mistake(flow.place, field, f"no version of {name!r} has the tag {form!r}; {hint}", is_typo)
+
+
+def _deleted_numbers(flows: Sequence[Flow], existing: Collection[str]) -> Iterator[Mistake]:
+    for flow in flows:
+        for reading in flow.readings:
+            if reading.number and (version := f"{reading.name}@{reading.number}") not in existing:
+                problem = f"{version} was deleted or withdrawn; p2pctl files show {reading.name} lists the versions"
+                yield Mistake(flow.place, reading.field, problem, missing_name=version)
 
 
 def _cycles(flows: Sequence[Flow], publishers: _Publishers, existing: Collection[str]) -> Iterator[Mistake]:
@@ -145,6 +161,53 @@ def _keeps_without_effect(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mista
         if flow.is_automatic and "{" in flow.publishes and kinds.by_name[flow.kind].keep is not None:
             problem = f"it counts the versions of each name, so it deletes none of {flow.publishes!r}"
             yield Mistake(("kinds", flow.kind), "keep", f"{problem}; publish all under one name")
+
+
+def _too_many_versions(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
+    kept = {}
+    for name in {flow.kind for flow in flows if flow.is_automatic and flow.publishes}:
+        kind = kinds.by_name[name]
+        rule = kind.populate
+        versions = (kind.keep or 0) * math.prod(
+            len({*map(param_text, of)}) for of in (rule.vary.values() if rule else ())
+        )
+        kept[name] = versions if rule is None or rule.total is None else min(versions, rule.total)
+    if (total := sum(kept.values())) > MAX_VERSIONS:
+        name = max(sorted(kept), key=kept.__getitem__)
+        problem = f"the kinds keep {total:,} versions over all their variants, and this one {kept[name]:,}"
+        yield Mistake(("kinds", name), "keep", f"{problem}, but a cluster has room for {MAX_VERSIONS:,}; lower it")
+
+
+def _shared_models(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
+    """Variants may share a name that is read as a window. They may also compete for one through a gate, if each brings
+    a candidate of its own."""
+    readings = [reading for flow in flows for reading in flow.readings]
+    windows = {reading.name for reading in readings if choices.is_window(reading.form)}
+    models = {reading.name for reading in readings if reading.follows and not reading.is_tag} - windows
+    for name, kind in kinds.by_name.items():
+        by_name: defaultdict[str, list[tuple[dict[str, Any], Flow]]] = defaultdict(list)
+        for params in kind.combinations() if kind.populate is not None and kind.publish else ():
+            flow = flow_of_series(name, kind, params)
+            by_name[flow.publishes].append((params, flow))
+        for published, variants in by_name.items():
+            (params, flow), readings_differ = variants[0], len({flow.readings for _, flow in variants}) > 1
+            continues = any(reading.follows and reading.name == published for reading in flow.readings)
+            competes = continues and kind.publish_if is not None and readings_differ
+            if len(variants) > 1 and (continues or published in models) and not competes:
+                differing = sorted(key for key in params if any(other[key] != params[key] for other, _ in variants))
+                problem = f"its variants differ in {' and '.join(differing)}, but overwrite each other's {published!r}"
+                remedy = (
+                    f"put {{{differing[0]}}} into that name, or to pair the values, give each pair a kind of its own"
+                )
+                yield Mistake(("kinds", name), "publish", f"{problem}; `vary` makes every combination, so {remedy}")
+
+
+def _misspelled_ends(kinds: Kinds) -> Iterator[Mistake]:
+    for name, loop in kinds.loops.items():
+        for key in difflib.get_close_matches(ITERATION, loop.until.keys() - {ITERATION}, cutoff=0.8):
+            yield Mistake(
+                ("loops", name), f"until.{key}", f"it would be a number in a result; did you mean `{ITERATION}`?"
+            )
 
 
 def _fixed_seeds(kinds: Kinds) -> Iterator[Mistake]:

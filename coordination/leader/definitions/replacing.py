@@ -1,6 +1,6 @@
 """Replaces the populator's waiting jobs after a change of the definition, and names the jobs that stay as they are.
 
-The leader only withdraws jobs (`coordination.queue.versions.withdrawing`). The populator then submits whatever the new
+The leader only withdraws jobs (`coordination.queue.versions.replacing`). The populator then submits whatever the new
 definition asks for. Loops and schedules keep their jobs: an iteration is a unit, and a run is submitted only once.
 """
 
@@ -17,7 +17,7 @@ from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.iterations import LastJob
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.queue.versions.withdrawing import AT_ONCE
+from coordination.queue.versions.replacing import AT_ONCE
 from coordination.reads.reader import QueueReader
 from coordination.wording import few
 
@@ -35,7 +35,7 @@ def outdated(kinds: Kinds, reader: QueueReader) -> Outdated:
     found = Outdated([], [])
     for job in reader.series.populated_jobs():
         if job.kind not in kinds.by_name or job.definition != definition_digests.of_kind(kinds, job.kind):
-            (found.replaceable if reader.series.may_withdraw(job.seq) else found.staying).append(job.id)
+            (found.replaceable if reader.series.may_replace(job.seq) else found.staying).append(job.id)
     return found
 
 

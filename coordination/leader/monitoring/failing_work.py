@@ -58,7 +58,7 @@ def _of_series(name: str, kind: Kind, streaks: Mapping[tuple[str, str], Streak])
 
 
 def _is_done(reader: QueueReader, name: str, total: int | None) -> bool:
-    if total is None or counted_jobs(reader.totals(), name) < total:
+    if total is None or counted_jobs(reader.series.totals(), name) < total:
         return False
     return not any(jobs for state, kind, _, jobs in reader.counts() if kind == name and state not in FINISHED)
 

@@ -47,13 +47,14 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
     populated = {name for name, kind in kinds.by_name.items() if kind.populate and populates}
     loops = [name for name in sorted(kinds.loops) if populates and not _is_over(kinds, name, reader)]
     unstarted = [work for work in reader.streaks.unstarted_of_series() if work.kind in populated] if populated else []
-    totals = reader.totals()
+    totals = reader.series.totals()
     return RecurringWorkFacts(
         now_ms=now_ms,
         streaks=streaks,
         unstarted=unstarted + [work for name in loops for work in reader.streaks.unstarted_of_loop(name_of(name))],
         unstarted_runs=reader.streaks.unstarted_of_schedules(),
         schedules=reader.schedules(),
+        gaps=reader.series.recent_gaps(now_ms),
         loops=loops,
         kinds_with_command=kinds.of_one_program,
         due_series={
@@ -91,7 +92,7 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
         trigger = kind.trigger_of(series)
     except InvalidInput:  # the populator reports that it cannot be submitted
         return False
-    return all(unused >= trigger[name] for name, unused in reader.series.unused(series, trigger).items())
+    return all(unused >= trigger[name] for name, unused in reader.series.unused(kind, series, trigger).items())
 
 
 def _obstacles(health: PopulatorHealth, *, is_applied: bool) -> list[str]:

@@ -15,6 +15,7 @@ from coordination.alert_catalogue import (
     LOOP_FAILING,
     POPULATOR_STALLED,
     SCHEDULE_FAILING,
+    VERSIONS_MISSED,
     AlertName,
     alert_finding,
 )
@@ -50,6 +51,7 @@ class RecurringWorkFacts:
     loops: Collection[str] = ()  # those that have not reached their `until`
     kinds_with_command: Collection[str] = ()  # the jobs of other kinds are unrelated to each other
     due_series: Collection[str] = ()  # the keys of those, among the streaks, that still have work to do
+    gaps: Sequence[tuple[str, str]] = ()  # kinds, each with versions that its recent jobs have missed
     obstacles: Sequence[str] = ()  # why the leader submits nothing for some work, such as a pause
     why_pending: Mapping[str, str] = field(default_factory=dict)  # by job; it only adds to a message
 
@@ -63,6 +65,7 @@ def check(facts: RecurringWorkFacts) -> list[Finding]:
         *_overdue(facts),
         *_of_loops(facts),
         *_unstarted(facts),
+        *((VERSIONS_MISSED.about(kind), f"in a job of kind {kind}, {gap}") for kind, gap in facts.gaps),
     ):
         causes[name].append(cause)
     found = [alert_finding(name, _listed(texts)) for name, texts in causes.items()]

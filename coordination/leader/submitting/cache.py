@@ -55,11 +55,11 @@ class CacheLookups:
         self._instead: dict[str, str] = {}  # the id that a job would have had -> the id that stands for it
         self._first: dict[str, str] = {}  # key -> the job of this submission that is created with it
         self._reused: dict[int, str] = {}  # by position
-        self._published: dict[str, Input] = {}  # by reused job: the version that now has its outputs
+        self._published: dict[str, Input] = {}  # by reused job: the version that was made of its outputs
         self._untrusted: set[str] = set()  # the roots of those versions that have `origins.TAG`
         self._retried: dict[str, tuple[CachedJob, c.NewJob]] = {}  # the reused arrays of which members run again
         self._warnings: dict[int, list[str]] = {}  # about reused jobs, by position
-        self._passed_over: list[str] = []  # warnings about jobs that have results, but are not reused
+        self._passed_over: list[str] = []  # warnings about jobs with results that are not reused, or not published
         self._tags = TagChecks(leader)
 
     async def remaining(self) -> tuple[c.NewJob, ...]:
@@ -166,15 +166,23 @@ class CacheLookups:
         return "" if record and record["notify"] == spec["notify"] else "it keeps its own `notify`"
 
     async def _publish(self, id: str, spec: StoredSpec) -> None:
-        """Makes the outputs of a reused job the newest version of the name, unless the job has yet to do that."""
-        command = await self._leader.ask(partial(_publication, id, spec, self._leader.now_ms()))
-        if command is not None:
-            made = await self._leader.propose(command)
-            self._published[id] = {"name": command.name, "version": made["version"], "root": command.root}
-            version = await self._leader.ask(lambda reader: reader.files.find(command.name, made["version"]))
-            if version is not None and version.times:  # an existing version has kept its own
-                self._published[id]["times"] = version.times
-            self._untrusted.update([command.root] * (origins.TAG in command.tags))
+        """Offers the outputs of a reused job as a version of the name, unless the job has yet to do that. A job gives
+        a name only one version, so reusing it never undoes an upload or a roll-back."""
+        found = await self._leader.ask(partial(_publication, id, spec, self._leader.now_ms()))
+        if found is None:
+            return
+        command, version = found
+        version = version or (await self._leader.propose(command))["version"]
+        stored, newest = await self._leader.ask(
+            lambda reader: (reader.files.find(command.name, version), reader.files.find(command.name, 0))
+        )
+        given: Input = {"name": command.name, "version": version, "root": command.root}
+        times = command.times if stored is None else stored.times  # an existing version has kept its own
+        self._published[id] = given | {"times": times} if times else given
+        self._untrusted.update([command.root] * (origins.TAG in command.tags))
+        if newest is None or newest.root != command.root:
+            state = f"{command.name}@{version} is {'not the newest version' if stored else 'gone'}"
+            self._passed_over.append(f"{id} is reused and adds no version, although its {state}")
 
 
 def _dropped(warnings: Iterable[JobWarning]) -> str:
@@ -186,8 +194,8 @@ def _spoils_publication(warning: JobWarning) -> bool:
     return has(warning, Trait.PARTIAL_OUTPUTS) or bool(warning["fields"].get("links"))
 
 
-def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) -> c.PutFiles | None:
-    """Raises Refused if the job cannot publish this name."""
+def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) -> tuple[c.PutFiles, int] | None:
+    """Also returns the version that the job has published itself, or 0. Raises Refused if it cannot publish."""
     name, record = spec["publish"], reader.job(id, history=False)
     if record is None or record["state"] != "completed":
         if record is None or record["publish"] != name:
@@ -202,13 +210,12 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
         raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")
     newest = reader.files.find(name, 0)
     kind, copies = (newest.kind, newest.copies) if newest else ("data", 0)
-    own = (f"job-{id}", *reader.sources.origin_tags(id))
-    tags = tuple(newest.tags.split()) if newest and newest.root == left["root"] else own
+    tags = (f"job-{id}", *reader.sources.origin_tags(id))
     tree = left["root"], left["size"], left["files"]
     times = left.get("times", "")
-    return c.PutFiles(
-        now_ms, name, *tree, kind, tags, copies, 0, **spec["publisher"], numbers_once=True, job=id, times=times
-    )
+    command = c.PutFiles(now_ms, name, *tree, kind, tags, copies, 0, **spec["publisher"], numbers_once=True, job=id,
+                         times=times, descent=True)  # fmt: skip
+    return command, record.get("published", 0) if record["publish"] == name else 0
 
 
 def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set[str]) -> c.NewJob:

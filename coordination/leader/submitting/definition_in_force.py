@@ -101,7 +101,7 @@ class Definitions:
         except InvalidInput as error:
             log.error("the applied definition cannot be read: %s", error)
             return Kinds({}, {}), str(error)
-        return kinds.with_folders(applied.folders), ""
+        return kinds.with_folders(applied.folders).with_keeps(applied.raised_keeps), ""
 
     def _use(self, kinds: Kinds) -> None:
         self._leader.kinds = kinds

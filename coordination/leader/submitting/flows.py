@@ -23,11 +23,21 @@ class NameRead(NamedTuple):
     form: str = ""  # see `choices`; empty for a plain name, a version's number or a trigger
     versions: int = 1  # how many it needs
     template: str = ""  # the name before its params were filled in
+    number: int = 0  # if it names one version
+
+    @property
+    def follows(self) -> bool:
+        """Whether a job gets one version, and a later job a later one."""
+        return self.field == "inputs" and not self.number and not choices.is_window(self.form)
 
     @property
     def is_required(self) -> bool:
         """Whether no job starts before the name has a version."""
-        return not self.form or choices.is_tag(self.form)
+        return not self.form or self.is_tag
+
+    @property
+    def is_tag(self) -> bool:
+        return bool(self.form) and choices.is_tag(self.form)
 
 
 class Flow(NamedTuple):
@@ -101,6 +111,8 @@ def _flow(
         text, template = filled(written), written.partition("@")[0]
         choice = None if "{" in text else choices.parse(text)
         form = choice.form if choice is not None else ""
-        readings.append(NameRead(text.partition("@")[0], "inputs", form, choices.window_count(form) or 1, template))
+        name, _, version = text.partition("@")
+        number = int(digits) if (digits := version.removeprefix("v")).isascii() and digits.isdecimal() else 0
+        readings.append(NameRead(name, "inputs", form, choices.window_count(form) or 1, template, number))
     known = tuple(reading for reading in readings if "{" not in reading.name)
     return Flow(place, kind, True, known, filled(publish or ""))

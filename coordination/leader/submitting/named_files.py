@@ -166,6 +166,7 @@ def with_inputs(
     awaited: Mapping[str, Any],
     *,
     is_triggered: bool,
+    publishes: str,
 ) -> NewJob:
     """Pins the job's plain inputs to their current versions, so that every attempt finds the same files. Those that
     are `awaited` from a dependency are pinned when it has finished."""
@@ -181,7 +182,7 @@ def with_inputs(
             carried[path] = _unchosen(text)
             preferred |= found.preferred
         elif found is not None:
-            carried[path] = _pinned(found, was_newest=is_triggered and "@" not in text)
+            carried[path] = _pinned(found, was_newest="@" not in text and (is_triggered or text == publishes))
             preferred |= {found.root} if found.size >= LARGE_BYTES else set()
             untrusted += [path] if origins.TAG in found.tags.split() else []
     roots = [given["root"] for given in carried.values() if "root" in given] + file_times.roots_of(carried.values())

@@ -60,6 +60,10 @@ class PipelineSteps:
         """The names that the jobs publish."""
         return set(self._names.values())
 
+    def published_by(self, n: int) -> str:
+        """The name that the job at this position publishes, or ""."""
+        return self._names.get(n, "")
+
     def add(self, spec: JobSpec, carried: dict[str, Any]) -> None:
         """Notes the next job, and completes the fields that will be stored for it."""
         n = len(self._jobs)

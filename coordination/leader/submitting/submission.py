@@ -414,7 +414,9 @@ class Submission:
         jobs = list(self._jobs)
         for n, inputs in self._inputs.items():
             awaited = self.steps.awaited.get(n, {})
-            jobs[n] = named_files.with_inputs(jobs[n], inputs, files, awaited, is_triggered=n in self._triggered)
+            jobs[n] = named_files.with_inputs(
+                jobs[n], inputs, files, awaited, is_triggered=n in self._triggered, publishes=self.steps.published_by(n)
+            )
         components.link(jobs, self._components)
         self.warnings |= dict.fromkeys(components.warnings(self._components))
         gated = self.steps.gated(jobs)

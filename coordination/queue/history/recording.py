@@ -27,9 +27,12 @@ from coordination.queue.history.totals import Totals
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import definition
 from coordination.queue.tables.access import AccessReads
+from coordination.queue.versions.choosing import shortened
+from coordination.queue.versions.rolling_back import RollBackPlan
 
 POPULATOR, LOOP, SCHEDULE, USER = "populator", "loop", "schedule", "user"  # the first word of `Subject.submitter`
 MOST_VARIANT_CHARS = 1_000  # a longer variant is merged into its kind
+MOST_WITHDRAWN_NAMES = 20
 LONGEST_MS = 366 * steps.DAY  # of an attempt, whatever start its worker reports
 _LOOPS = name_of("")
 _NO_VARIANT = "{}"
@@ -202,6 +205,13 @@ class Recording:
             id = self._subjects.id_of(Subject(subjects.NAME, command.name), now_ms, is_recurring=False)
             fields = {"name": command.name, "version": command.version or None, "user": command.user or None}
             moments.add(self._run, id, moments.DROP, now_ms, fields)
+
+    def rolled_back(self, command: c.RollBack, plan: RollBackPlan, now_ms: int) -> None:
+        if self.is_on:
+            id = self._subjects.id_of(Subject(subjects.NAME, command.name), now_ms, is_recurring=False)
+            withdrawn = [shortened(versions) for versions in plan["withdrawn"][:MOST_WITHDRAWN_NAMES]]
+            fields = {"name": command.name, "version": command.version, "user": command.user or None}
+            moments.add(self._run, id, moments.DROP, now_ms, fields | {"withdrawn": withdrawn})
 
     def access_changed(self, command: c.ChangeAccess, now_ms: int) -> None:
         if not self.is_on:

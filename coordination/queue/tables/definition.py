@@ -37,6 +37,7 @@ class Applied(NamedTuple):
     summary: Mapping[str, Any] | None = None  # see `coordination.leader.definitions.history.VersionSummary`
     reverted_to: int | None = None  # the version whose file and folders it has, if it is a return to that one
     key: str = ""  # the idempotency key of that return
+    raised_keeps: Mapping[str, int | None] = {}  # by kind: the `keep` that this return has left in force
 
     @classmethod
     def of(cls, body: str) -> Self:

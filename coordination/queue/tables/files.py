@@ -16,7 +16,7 @@ from typing_extensions import TypedDict
 from coordination.errors import Refused, not_owner
 from coordination.jobs.values.file_times import valid as valid_times
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots, file_times, lineage
+from coordination.queue.tables import attempt_snapshots, file_times
 from coordination.responses import says
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
@@ -24,18 +24,19 @@ MAX_VERSIONS = 100_000  # of all names together
 MAX_DROPPED = 100_000  # beyond this many drops, the oldest are forgotten if their names no longer exist
 KEPT = 2  # checkpoints per job, in case the newest is unavailable
 MAX_SAVED_NAME = 1_020  # bytes; undecodable bytes of a name are written as \\x..
-_BEYOND_NEWEST = (
-    "DELETE FROM files AS f WHERE name = ?1 AND (version < ?3 OR ?3 = 0) "
-    "AND version <= (SELECT version FROM files WHERE name = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2) "
-    "AND NOT EXISTS (SELECT 1 FROM readings r WHERE r.name = ?1 AND f.version BETWEEN r.first AND r.last)"
-)
 _NOTE_DROPPED = (
     "INSERT OR REPLACE INTO dropped_versions (name, version, content) "
-    "SELECT name, version, root FROM files WHERE name = ?1 AND (version = ?2 OR ?2 = 0) ORDER BY version"
+    "SELECT name, version, root FROM files WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version"
+)
+_OF_NAME = "SELECT version FROM files WHERE name = ?1 UNION ALL SELECT version FROM withdrawn_versions WHERE name = ?1"
+_HIGHEST = (
+    "SELECT max(coalesce((SELECT max(version) FROM files WHERE name = ?1), 0), "
+    "coalesce((SELECT max(version) FROM dropped_versions WHERE name = ?1), 0))"
 )
 _FORGET_DROPPED = (
     "DELETE FROM dropped_versions AS d WHERE n <= (SELECT max(n) FROM dropped_versions) - ? "
-    "AND NOT EXISTS (SELECT 1 FROM files WHERE name = d.name)"
+    "AND NOT EXISTS (SELECT 1 FROM files WHERE name = d.name) "
+    "AND NOT EXISTS (SELECT 1 FROM withdrawn_versions WHERE name = d.name)"
 )
 
 
@@ -45,6 +46,20 @@ class PutAnswer(TypedDict):
     name: str
     version: int
     created: Annotated[bool, says("false if the newest version already was this tree")]
+
+
+class Version(NamedTuple):
+    """A row of ``files``. The defaults stand for a name without versions."""
+
+    name: str
+    version: int = 0
+    root: str = ""
+    size: int = 0
+    files: int = 0
+    kind: str = "data"
+    tags: str = ""  # with spaces between them
+    copies: int = 0
+    at_ms: int = 0
 
 
 class Outputs(NamedTuple):
@@ -128,84 +143,62 @@ class FileTable:
         self._most_versions = MAX_VERSIONS  # there are no more than this
         self.added = 0
 
-    def put(self, command: c.PutFiles, now_ms: int) -> PutAnswer | Refused:
-        """Returns the version, and whether it is a new one."""
-        newest = self._run(
-            "SELECT version, root, at_ms FROM files WHERE name = ? ORDER BY version DESC LIMIT 1", (command.name,)
-        ).fetchone()
-        if newest is not None and (refused := self._check_owner(command)):
-            return refused
-        is_new = newest is None or newest[1] != command.root
-        version = (newest[0] if newest is not None else 0) + is_new
-        if is_new and command.numbers_once:
-            version = max(version, self._last_dropped(command.name) + 1)
-        if is_new and not self._has_room():
-            return Refused(409, f"there are {MAX_VERSIONS} versions of files already; drop some first", field="name")
-        if not command.numbers_once:  # the number of a dropped version is given again
-            self._run("DELETE FROM dropped_versions WHERE name = ? AND version = ?", (command.name, version))
-        self._run(
-            "INSERT OR REPLACE INTO files VALUES (?,?,?,?,?,?,?,?,?)",
-            (
-                command.name,
-                version,
-                command.root,
-                command.size,
-                command.files,
-                command.kind,
-                " ".join(command.tags),
-                command.copies,
-                now_ms if is_new or not command.numbers_once else newest[2],
-            ),
-        )
-        if newest is None and command.user:
-            self._run("INSERT OR REPLACE INTO file_users VALUES (?, ?)", (command.name, command.user))
-        if is_new:
-            file_times.put_for_version(self._run, command.name, version, command.times)
-        if is_new and command.job:
-            lineage.add(self._run, command.name, version, command.job)
-        if command.keep and command.numbers_once:
-            self._run(_BEYOND_NEWEST, (command.name, command.keep, command.spares_from))
-        elif command.keep:
-            self._run("DELETE FROM files WHERE name = ? AND version <= ?", (command.name, version - command.keep))
-        self.added += is_new
-        self._most_versions += is_new
-        return {"name": command.name, "version": version, "created": is_new}
+    def newest(self, name: str) -> Version:
+        rows = self._run("SELECT * FROM files WHERE name = ? ORDER BY version DESC LIMIT 1", (name,)).fetchall()
+        return Version(*rows[0]) if rows else Version(name)
 
-    def _has_room(self) -> bool:
+    def exists(self, name: str) -> bool:
+        """Here and in `has`, withdrawn versions count."""
+        return bool(self._run(f"{_OF_NAME} LIMIT 1", (name,)).fetchall())
+
+    def has(self, name: str, version: int) -> bool:
+        return bool(self._run(f"SELECT 1 FROM ({_OF_NAME}) WHERE version = ?2", (name, version)).fetchall())  # noqa: S608
+
+    def next_number(self, name: str) -> int:
+        """Only a user can take away the newest version of a name, so other deletions need no record."""
+        return int(self._run(_HIGHEST, (name,)).fetchall()[0][0]) + 1
+
+    def insert(self, version: Version) -> None:
+        self._run("INSERT INTO files VALUES (?,?,?,?,?,?,?,?,?)", version)
+        self.added += 1
+        self._most_versions += 1
+
+    def has_room(self) -> bool:
         """Counts the versions only near the limit, so that a publication costs the same however many there are."""
         if self._most_versions >= MAX_VERSIONS:
             self._most_versions = self._run("SELECT count(*) FROM files").fetchone()[0]
         return self._most_versions < MAX_VERSIONS
 
-    def _last_dropped(self, name: str) -> int:
-        """Only a drop by hand can remove the newest version of a name, so other deletions need no record."""
-        query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ?"
-        return int(self._run(query, (name,)).fetchone()[0])
-
     def drop(self, command: c.DropFiles) -> int | Refused:
         """Returns the number of dropped versions."""
-        known = [version for (version,) in self._run("SELECT version FROM files WHERE name = ?", (command.name,))]
-        if not known:
-            return Refused(404, f"there are no files {command.name!r}", field="name")
-        if refused := self._check_owner(command):
+        name, version = command.name, command.version
+        if not self.exists(name):
+            return Refused(404, f"there are no files {name!r}", field="name")
+        if refused := self.refusal(name, command.user, only_own=command.only_own):
             return refused
-        if command.version and command.version not in known:
-            return Refused(404, f"{command.name} has no version {command.version}", field="version")
+        if version and not self.has(name, version):
+            return Refused(404, f"{name} has no version {version}", field="version")
+        span = (version, version or 1 << 62)
         if command.by_hand:
-            self._run(_NOTE_DROPPED, (command.name, command.version))
+            self._run(_NOTE_DROPPED, (name, *span))
             self._run(_FORGET_DROPPED, (MAX_DROPPED,))
-        self._run(
-            "DELETE FROM files WHERE name = ? AND (version = ? OR ? = 0)",
-            (command.name, command.version, command.version),
-        )
-        dropped = 1 if command.version else len(known)
-        if dropped == len(known):
-            self._run("DELETE FROM file_users WHERE name = ?", (command.name,))
+        dropped = 0
+        for table in ("files", "withdrawn_versions"):
+            delete = f"DELETE FROM {table} WHERE name = ? AND version BETWEEN ? AND ? RETURNING 1"  # noqa: S608
+            dropped += len(self._run(delete, (name, *span)).fetchall())
+        self.free_name(name)
         return dropped
 
-    def _check_owner(self, command: c.PutFiles | c.DropFiles) -> Refused | None:
-        if command.only_own and (owner := owner_of(self._run, command.name)) != command.user:
-            return not_owner(f"the name {command.name}", owner, field="name")
+    def free_name(self, name: str) -> None:
+        """A name without versions has no owner."""
+        if not self.exists(name):
+            for table in ("file_users", "trimmed_names"):
+                self._run(f"DELETE FROM {table} WHERE name = ?", (name,))  # noqa: S608 - a constant
+
+    def refusal(self, name: str, user: str, *, only_own: bool) -> Refused | None:
+        """Why this user may not change a name that exists."""
+        if only_own and (owner := owner_of(self._run, name)) != user:
+            return not_owner(f"the name {name}", owner, field="name")
         return None
 
     def need(self, seq: int, roots: Iterable[str]) -> None:

@@ -4,7 +4,6 @@ so outlasts the job's record."""
 from __future__ import annotations
 
 import json
-from collections import defaultdict
 from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
@@ -55,12 +54,14 @@ def of_version(run: RunStatement, name: str, version: int) -> Lineage | None:
     return {"job": rows[0][0], "made_from": json.loads(rows[0][1])} if rows else None
 
 
-def made_from(run: RunStatement, name: str, version: int) -> list[str]:
-    """The versions whose jobs have read this one, such as ``best@4-6``. Reads the whole table."""
-    query = "SELECT name, version, made_from FROM lineage WHERE instr(made_from, ?) ORDER BY name, version"
-    found: defaultdict[str, list[int]] = defaultdict(list)
-    for made, number, ingredients in run(query, (json.dumps(name),)):
+def readers_of(run: RunStatement, name: str, version: int) -> list[tuple[str, int]]:
+    """The versions whose jobs have read this one, except withdrawn ones. Reads the whole table."""
+    query = (
+        "SELECT name, version, made_from FROM lineage CROSS JOIN files USING (name, version) WHERE instr(made_from, ?)"
+    )
+    found = []
+    for made, number, ingredients in run(query, (json.dumps(name),)).fetchall():
         texts = (read["versions"] for read in json.loads(ingredients) if read.get("name") == name)
         if any(first <= version <= last for text in texts for first, last in choices.ranges_of(text)):
-            found[made].append(number)
-    return [f"{made}@{choices.ranges_text(choices.as_ranges(numbers))}" for made, numbers in found.items()]
+            found.append((made, number))
+    return found

@@ -59,6 +59,7 @@ _IS_KEPT = (
 )
 _TABLES = (  # the most important first
     _Source(NAME, "files", owner=_VERSION),
+    _Source(NAME, "withdrawn_versions", is_current="0", owner=_VERSION),
     _Source(TIMES, "version_times", is_current="0", owner=_VERSION),
     _Source(OUTPUTS, "outputs"),
     _Source(SNAPSHOT, "snapshot_trees", _if_job(_IS_KEPT), _if_job(_IS_FIRST)),

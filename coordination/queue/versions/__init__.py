@@ -1,14 +1,17 @@
 """The part of the queue that lets jobs feed each other through the versions of named files.
 
-The invariant: a job's result, its publication and the progress of its trigger are one journal entry, and every version
-can be traced to the job and the versions that made it. Nothing here is kept in a leader's memory.
+The invariant: one function makes every version, from a whole result that has passed its gate, and a version that
+anything still needs is never deleted. A job's result, its publication and the progress of its trigger are one journal
+entry. Nothing here is kept in a leader's memory.
 
-- `tracking` is what the state machine calls when such a job is created, claimed, finished or retried. Start there.
-- `choosing` chooses inputs such as ``games@last2000``, in the entry that first claims their job.
-- `series` records the jobs, failures and used versions of each series (`coordination.jobs.series`).
-- `stale_starts` decides whether a job may publish what it has made (`coordination.queue.publishing`).
-- `keeping` finds what a kind's `keep` deletes.
-- `withdrawing` takes back the populator's waiting jobs after a change of the definition.
+- `making` makes every version. Start there. `stale_starts` tells it whether what a job has read is outdated.
+- `keeping` has the holds, and finds what a `keep` deletes. It follows the queue's copy of the `keep_rules`.
+- `rolling_back` withdraws, restores and drops versions, by the ancestors that `descent` records.
+- `names` is what the state machine calls for those three.
+- `tracking` is what it calls when a job of a series, or one with late inputs, is created, claimed or finished.
+- `choosing` chooses inputs such as ``games@last2000``, and `gaps` notices what `keep` has deleted from them.
+- `series` records the jobs and used versions of each series (`coordination.jobs.series`).
+- `replacing` cancels the populator's waiting jobs after a change of the definition.
 
 `coordination.queue.tables.lineage` records what each version was made from.
 

@@ -113,7 +113,11 @@ def rows_in(run: RunStatement, name: str, ranges: Iterable[choices.Range]) -> li
 def deleted(name: str, ranges: Iterable[choices.Range], present: Iterable[int]) -> str:
     """Such as ``games@3-7 was deleted``, or "" if all versions are present."""
     text = choices.ranges_text(choices.missing(ranges, present))
-    return text and f"{name}@{text[:MOST_SHOWN_CHARS]}{'…' * (len(text) > MOST_SHOWN_CHARS)} was deleted"
+    return text and f"{name}@{shortened(text)} was deleted"
+
+
+def shortened(ranges: str) -> str:
+    return ranges[:MOST_SHOWN_CHARS] + "…" * (len(ranges) > MOST_SHOWN_CHARS)
 
 
 def protect(run: RunStatement, seq: int, inputs: Iterable[Input], *, with_trees: bool) -> None:

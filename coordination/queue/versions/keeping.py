@@ -1,34 +1,53 @@
-"""Finds the versions and jobs of a series that are beyond its kind's `keep`.
+"""Finds the versions and jobs that are beyond a `keep`, and deletes them.
 
-The leader reads this to see whether there is anything to delete. The state machine reads it again when it applies
-`commands.Trim`, so whatever was claimed, pinned or tagged in between is safe.
+The invariant: a held version is never deleted automatically. A kind's `keep`, ``files put --keep``, a loop's state and
+the expiry of withdrawn versions all ask `_is_held`. No hold grows with age: a user places it, or it belongs to an
+unfinished job, to a reader's position, or to one of the few stored definitions.
+
+The leader reads this to see whether there is anything to delete. The state machine reads it again when it applies the
+entry, so whatever was claimed, pinned or tagged in between is safe.
 """
+
+# ruff: noqa: S608 - the statements are built from constants
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from coordination.queue import origins
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables.kept_jobs import IS_PINNED
-from coordination.queue.tables.tree_refs import INPUTS, ROLES_OF_JOB_TABLES, TREE_REFS, recorded_by_jobs
-from coordination.queue.versions.series import NO_LIMIT
-from coordination.queue.versions.tracking import COMPLETED, UNSUCCESSFUL
+from coordination.queue.tables.tree_refs import INPUTS, ROLES_OF_JOB_TABLES, recorded_by_jobs
+from coordination.queue.versions import keep_rules
+from coordination.queue.versions.keep_rules import KeepRules
+from coordination.queue.versions.series import COMPLETED, NO_LIMIT, UNSUCCESSFUL, last_used
 
 AT_ONCE = 500  # versions of a name, and jobs of an outcome
-_NEXT_NAME = "SELECT min(name) FROM lineage WHERE series = ? AND name > ?"
-_VERSION_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
-_IS_READ = (
-    "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "  # noqa: S608
-    f"OR EXISTS (SELECT 1 FROM {TREE_REFS} WHERE root = f.root AND role = '{INPUTS}' AND is_current)"
+WITHDRAWN_MS = 86_400_000  # how long a withdrawn version stays
+PIN = ""  # the tag of a pin in ``version_holds``
+
+# Conditions on the version `f`.
+_IS_MARKED = "EXISTS (SELECT 1 FROM version_holds h WHERE h.name = f.name AND h.version = f.version {})"
+_IS_NEWEST_OF_TAG = (
+    f"AND (h.tag = '{PIN}' OR NOT EXISTS (SELECT 1 FROM version_holds n JOIN files USING (name, version) "
+    "WHERE n.name = h.name AND n.tag = h.tag AND n.version > h.version))"
 )
-_OLD_VERSIONS = (
-    "SELECT f.version FROM lineage l CROSS JOIN files f USING (name, version) "  # noqa: S608 - constants
-    "WHERE l.series = ? AND l.name = ? AND l.version <= ? "
-    f"AND f.tags IN ('', 'job-' || l.job, 'job-' || l.job || ' {origins.TAG}') AND NOT ({_IS_READ}) "
-    f"AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = l.job AND {IS_PINNED}) ORDER BY l.version LIMIT ?"
+_JOB_IS_PINNED = (
+    "EXISTS (SELECT 1 FROM lineage m JOIN jobs j ON j.id = m.job "
+    f"WHERE m.name = f.name AND m.version = f.version AND {IS_PINNED})"
+)
+_IS_READ = (
+    "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "
+    "OR EXISTS (SELECT 1 FROM needed_files n CROSS JOIN job_descent d USING (seq) WHERE n.root = f.root "
+    "AND instr(d.inputs, ' ' || f.name || '@' || f.version || ' ') "
+    "AND (EXISTS (SELECT 1 FROM jobs WHERE seq = n.seq AND finished_ms IS NULL) "
+    "OR EXISTS (SELECT 1 FROM arrays WHERE seq = n.seq AND finished_ms IS NULL)))"
+)
+_LAST_OF_DEFINITION = (
+    "SELECT version FROM version_facts CROSS JOIN files USING (name, version) "
+    "WHERE name = ? AND definition = ? ORDER BY version DESC LIMIT 1"
 )
 _JOB_BEYOND = "SELECT place FROM tracked_jobs WHERE outcome = ? AND series = ? ORDER BY place DESC LIMIT 1 OFFSET ?"
 # A loop continues from the records of its newest iteration, which may also be retried. Their keys share a prefix.
@@ -39,61 +58,218 @@ _IS_IN_NEWEST_ITERATION = (
     "AND grp >= 'loops/' AND grp < 'loops0' AND unique_key LIKE grp || '/%/last' ORDER BY seq DESC LIMIT 1)), 0)"
 )
 _OLD_JOBS = (
-    "SELECT j.seq FROM tracked_jobs t CROSS JOIN jobs j USING (seq) "  # noqa: S608 - constants
-    f"WHERE t.outcome = ? AND t.series = ? AND t.place <= ? AND NOT {IS_PINNED} "
-    f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.place LIMIT ?"
+    "SELECT j.seq FROM tracked_jobs t CROSS JOIN jobs j USING (seq) "
+    f"WHERE t.outcome = ? AND t.series = ? AND t.place <= ? AND NOT {IS_PINNED} AND NOT {_IS_IN_NEWEST_ITERATION} "
+    "AND NOT (? AND EXISTS (SELECT 1 FROM lineage WHERE job = j.id)) ORDER BY t.place LIMIT ?"
 )
 _ATTEMPTS = "SELECT id, attempt FROM jobs WHERE seq IN (SELECT value FROM json_each(?1))"
 # A working directory or an input may just have been uploaded again for a new job, so those are left to the nodes.
 _RESULTS = recorded_by_jobs(*set(ROLES_OF_JOB_TABLES.values()) - {INPUTS})
 _TIMES = "SELECT root FROM version_times WHERE name = ? AND version = ? AND root IS NOT NULL"
+_NOTE_TRIMMED = (
+    "INSERT INTO trimmed_names SELECT name, version, at_ms FROM files WHERE name = ? AND version = ? "
+    "ON CONFLICT DO UPDATE SET version = excluded.version, at_ms = excluded.at_ms WHERE excluded.version > version"
+)
 
 
 class Surplus(NamedTuple):
-    names: list[str]  # all that the series has published
     versions: list[tuple[str, int]]  # to delete
-    jobs: list[int]  # likewise, by number
     unused: list[str]  # the names with versions that stay only because a reader of ``@new`` has not used them
 
 
 class Trimmed(NamedTuple):
-    """The result of a `commands.Trim`."""
+    """What an entry has deleted."""
 
     deleted: int  # versions and jobs
     attempts: dict[str, int]  # the newest of each deleted job
     roots: list[str]  # of the versions, and of the jobs' results and logs; something else may still need them
 
+    def plus(self, other: Trimmed) -> Trimmed:
+        roots = sorted({*self.roots, *other.roots})
+        return Trimmed(self.deleted + other.deleted, self.attempts | other.attempts, roots)
 
-def surplus(run: RunStatement, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
-    """`used` has the last version that all readers of ``@new`` have used, for the names that have such readers."""
-    found = Surplus(list(_names(run, series)), [], [], [])
-    for name in found.names:
-        for (newest,) in run(_VERSION_BEYOND, (series, name, keep)).fetchall():
-            last = min(newest, used.get(name, NO_LIMIT))
-            found.versions.extend((name, old) for (old,) in run(_OLD_VERSIONS, (series, name, last, AT_ONCE)))
-            if last < newest:
-                found.unused.append(name)
-    for outcome in (COMPLETED, UNSUCCESSFUL):
-        for edge in run(_JOB_BEYOND, (outcome, series, keep)).fetchall():
-            found.jobs.extend(seq for (seq,) in run(_OLD_JOBS, (outcome, series, *edge, AT_ONCE)))
+
+# -- holds -------------------------------------------------------------------------------------------------------------
+
+
+def _is_held(*, every_tag: bool = True, by_readers: bool = True) -> str:
+    """The condition on the version `f`. The parameter ``:named`` is from `_named_versions`."""
+    holds = [
+        "f.version IN (SELECT value FROM json_each(:named))",
+        _IS_MARKED.format("" if every_tag else _IS_NEWEST_OF_TAG),
+        _JOB_IS_PINNED,
+    ]
+    return f"({' OR '.join([*holds, _IS_READ] if by_readers else holds)})"
+
+
+def _named_versions(run: RunStatement, rules: KeepRules, name: str) -> str:
+    """As JSON: the versions that a definition names by their number, and the last one that each definition made."""
+    last = [row[0] for number in rules.definitions for row in run(_LAST_OF_DEFINITION, (name, number)).fetchall()]
+    return json.dumps([*rules.numbers.get(name, ()), *last])
+
+
+def slowest_reader(run: RunStatement, rules: KeepRules, name: str) -> tuple[int, str]:
+    """The last version of a name that all its readers of ``@new`` have used, and the series that is furthest behind."""
+    readers = rules.readers.get(name, ())
+    return min(((last_used(run, of, name, rules.former_names), of.key) for of in readers), default=(NO_LIMIT, ""))
+
+
+def add_holds(run: RunStatement, name: str, version: int, tags: Iterable[str]) -> None:
+    for tag in tags:
+        run("INSERT OR IGNORE INTO version_holds VALUES (?,?,?)", (name, version, tag))
+
+
+def change_marks(
+    run: RunStatement, name: str, version: int, *, add: Sequence[str] = (), remove: Sequence[str] = ()
+) -> None:
+    """Adds and removes a user's tags, or the `PIN`. The version may be withdrawn."""
+    add_holds(run, name, version, add)
+    for tag in remove:
+        run("DELETE FROM version_holds WHERE name = ? AND version = ? AND tag = ?", (name, version, tag))
+    for table in ("files", "withdrawn_versions") if add or remove else ():
+        for (tags,) in run(f"SELECT tags FROM {table} WHERE name = ? AND version = ?", (name, version)).fetchall():
+            changed = (tag for tag in dict.fromkeys((*tags.split(), *add)) if tag != PIN and tag not in remove)
+            run(f"UPDATE {table} SET tags = ? WHERE name = ? AND version = ?", (" ".join(changed), name, version))
+
+
+# -- a kind's `keep` ---------------------------------------------------------------------------------------------------
+
+
+def series_of_kind(run: RunStatement, rules: KeepRules, kind: str) -> dict[str, list[str]]:
+    """The keys of a kind's series, also of earlier definitions. Each has the keys under which its versions are
+    recorded, which differ if the kind was renamed."""
+    found = defaultdict(list)
+    for name in (kind, *rules.former_names.get(kind, ())):
+        for (key,) in run("SELECT key FROM series WHERE kind = ? ORDER BY key", (name,)).fetchall():
+            found[kind + key.removeprefix(name)].append(key)
     return found
 
 
-def delete(run: RunStatement, found: Surplus, delete_jobs: Callable[[list[int]], None]) -> Trimmed:
-    """`delete_jobs` spares a job that another one awaits."""
-    numbers = (json.dumps(found.jobs),)
-    attempts, roots = dict(run(_ATTEMPTS, numbers).fetchall()), {root for (root,) in run(_RESULTS, numbers)}
-    for version in found.versions:
+def names_of(run: RunStatement, keys: Iterable[str]) -> list[str]:
+    """The names that these series have published."""
+    names = set()
+    for key in keys:
+        name = ""
+        while name := run("SELECT min(name) FROM lineage WHERE series = ? AND name > ?", (key, name)).fetchall()[0][0]:
+            names.add(name)
+    return sorted(names)
+
+
+def _is_of(keys: Sequence[str]) -> tuple[str, dict[str, str]]:
+    """A condition on ``lineage``, with its parameters. For a single key, SQLite reads the index in its order."""
+    values = {f"key{n}": key for n, key in enumerate(keys)}
+    return f"series IN ({', '.join(f':{name}' for name in values)})", values
+
+
+def edge_of_series(run: RunStatement, keys: Sequence[str], name: str, keep: int) -> int:
+    """The newest version that is beyond `keep`, or 0."""
+    is_of_series, values = _is_of(keys)
+    query = f"SELECT version FROM lineage WHERE {is_of_series} AND name = :name ORDER BY 1 DESC LIMIT 1 OFFSET :keep"
+    return next((int(edge) for (edge,) in run(query, values | {"name": name, "keep": keep}).fetchall()), 0)
+
+
+def surplus(run: RunStatement, rules: KeepRules, keys: Sequence[str], keep: int, *, in_full: bool = False) -> Surplus:
+    """Of one series. `in_full` gives all that this `keep` deletes once the present jobs have finished."""
+    found = Surplus([], [])
+    is_of_series, values = _is_of(keys)
+    query = (
+        f"SELECT version FROM lineage CROSS JOIN files f USING (name, version) WHERE {is_of_series} AND name = :name "
+        f"AND version <= :last AND NOT {_is_held(by_readers=not in_full)} ORDER BY version LIMIT :most"
+    )
+    for name in names_of(run, keys):
+        if edge := edge_of_series(run, keys, name, keep):
+            used, _ = slowest_reader(run, rules, name)
+            limits = {"name": name, "last": min(edge, used), "most": -1 if in_full else AT_ONCE}
+            rows = run(query, values | limits | {"named": _named_versions(run, rules, name)}).fetchall()
+            found.versions.extend((name, version) for (version,) in rows)
+            if used < edge:
+                found.unused.append(name)
+    return found
+
+
+def old_jobs(run: RunStatement, key: str, keep: int, *, spares_makers: bool = True, most: int = AT_ONCE) -> list[int]:
+    """The numbers of the jobs of a series that are beyond `keep`. The job that made a version stays with it, because
+    users need its record and its logs to judge that version."""
+    return [
+        seq
+        for outcome in (COMPLETED, UNSUCCESSFUL)
+        for (edge,) in run(_JOB_BEYOND, (outcome, key, keep)).fetchall()
+        for (seq,) in run(_OLD_JOBS, (outcome, key, edge, spares_makers, most)).fetchall()
+    ]
+
+
+def trim_series(run: RunStatement, kind: str, key: str, delete_records: Callable[[list[int]], None]) -> Trimmed:
+    """Deletes some of the surplus of a series, by the stored rules."""
+    rules = keep_rules.stored(run) or keep_rules.NONE
+    if (keep := rules.keeps.get(kind)) is None:
+        return Trimmed(0, {}, [])
+    keys = series_of_kind(run, rules, kind).get(key, [])
+    of_versions = _trim(run, surplus(run, rules, keys, keep).versions)
+    jobs = [seq for recorded_as in keys for seq in old_jobs(run, recorded_as, keep)]
+    return of_versions.plus(delete_jobs(run, jobs, delete_records))
+
+
+# -- the `keep` of an upload or a loop ---------------------------------------------------------------------------------
+
+
+def edge_of_name(run: RunStatement, name: str, keep: int) -> int:
+    """As `edge_of_series`, among all versions of a name."""
+    query = "SELECT version FROM files WHERE name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
+    return next((int(edge) for (edge,) in run(query, (name, keep)).fetchall()), 0)
+
+
+def trim_name(run: RunStatement, name: str, keep: int, *, is_upload: bool) -> None:
+    """A script may give the same tag to every upload, so there a tag holds only its newest version."""
+    rules = keep_rules.stored(run) or keep_rules.NONE
+    last = min(edge_of_name(run, name, keep), slowest_reader(run, rules, name)[0])
+    query = (
+        "SELECT name, version FROM files f "
+        f"WHERE name = :name AND version <= :last AND NOT {_is_held(every_tag=not is_upload)} ORDER BY version"
+    )
+    _trim(run, run(query, {"name": name, "last": last, "named": _named_versions(run, rules, name)}).fetchall())
+
+
+# -- withdrawn versions ------------------------------------------------------------------------------------------------
+
+
+def expired(run: RunStatement, now_ms: int) -> list[tuple[str, int]]:
+    """Some of the withdrawn versions whose day is over."""
+    rules, found = keep_rules.stored(run) or keep_rules.NONE, []
+    is_over = "withdrawn_ms <= :before"
+    query = f"SELECT name, version FROM withdrawn_versions f WHERE name = :name AND {is_over} AND NOT {_is_held()}"
+    before = {"before": now_ms - WITHDRAWN_MS}
+    for (name,) in run(f"SELECT DISTINCT name FROM withdrawn_versions WHERE {is_over} ORDER BY 1", before).fetchall():
+        values = before | {"name": name, "named": json.dumps(rules.numbers.get(name, ()))}
+        found += run(f"{query} ORDER BY version LIMIT {AT_ONCE}", values).fetchall()
+    return found[:AT_ONCE]
+
+
+# -- deleting ----------------------------------------------------------------------------------------------------------
+
+
+def _trim(run: RunStatement, versions: Sequence[tuple[str, int]]) -> Trimmed:
+    """Also notes the newest deleted version of each name, by which `gaps` recognizes a period that is cut short."""
+    for newest in dict(versions).items():
+        run(_NOTE_TRIMMED, newest)
+    return delete_versions(run, versions)
+
+
+def delete_versions(run: RunStatement, versions: Sequence[tuple[str, int]]) -> Trimmed:
+    """They may be withdrawn. Triggers delete the rows that belong to each."""
+    roots = set[str]()
+    for version in versions:
         roots.update(root for (root,) in run(_TIMES, version))  # its job may have been deleted while it was read
-        rows = run("DELETE FROM files WHERE name = ? AND version = ? RETURNING root", version)
-        roots.update(root for (root,) in rows)
-    delete_jobs(found.jobs)
+        for table in ("files", "withdrawn_versions"):
+            rows = run(f"DELETE FROM {table} WHERE name = ? AND version = ? RETURNING root", version).fetchall()
+            roots.update(root for (root,) in rows)
+    return Trimmed(len(versions), {}, sorted(roots))
+
+
+def delete_jobs(run: RunStatement, jobs: list[int], delete_records: Callable[[list[int]], None]) -> Trimmed:
+    """`delete_records` spares a job that another one awaits."""
+    numbers = (json.dumps(jobs),)
+    attempts, roots = dict(run(_ATTEMPTS, numbers).fetchall()), {root for (root,) in run(_RESULTS, numbers)}
+    delete_records(jobs)
     for spared, _ in run(_ATTEMPTS, numbers).fetchall():
         del attempts[spared]
-    return Trimmed(len(found.versions) + len(attempts), attempts, sorted(roots))
-
-
-def _names(run: RunStatement, series: str) -> Iterator[str]:
-    name = ""
-    while name := run(_NEXT_NAME, (series, name)).fetchall()[0][0]:
-        yield name
+    return Trimmed(len(attempts), attempts, sorted(roots))

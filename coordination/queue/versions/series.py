@@ -1,7 +1,7 @@
 """The tables ``series`` and ``used_versions``: what the jobs of each series (`coordination.jobs.series`) have done.
 
-A series has used all versions of a name up to one number. That number only grows, and no version's number is given
-twice, so no version is skipped or used twice.
+A series has used all versions of a name up to one number. Only a roll-back lowers that number, and no version's number
+is given twice, so no version is skipped or used twice.
 """
 
 from __future__ import annotations
@@ -13,10 +13,20 @@ from coordination.jobs.records import Input
 from coordination.jobs.series import JobSeries, SeriesMark, series_of
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
+from coordination.queue.versions import keep_rules
+from coordination.queue.versions.keep_rules import FormerNames
 
 NO_LIMIT = 1 << 62
+# The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
+COMPLETED = "completed"
+UNSUCCESSFUL = "unsuccessful"
 _USED = "SELECT params, version FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
 _UNUSED = "SELECT count(*) FROM (SELECT 1 FROM files WHERE name = ? AND version > ? AND version <= ? LIMIT ?)"
+_UNUSED_CONTENTS = (
+    "SELECT count(*) FROM (SELECT DISTINCT coalesce(same_as, version) AS first FROM files "
+    "LEFT JOIN version_facts USING (name, version) WHERE name = ?1 AND version > ?2 AND version <= ?3 AND first > ?2 "
+    "LIMIT ?4)"
+)
 
 
 def note_submitted(run: RunStatement, kind: str, mark: SeriesMark, now_ms: int) -> None:
@@ -37,15 +47,29 @@ def note_completed(run: RunStatement, kind: str, mark: SeriesMark, *, was_stale:
         run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?,?)", (kind, name, *columns, last))
 
 
-def last_used(run: RunStatement, series: JobSeries, name: str) -> int:
-    """The last version of a name that a series has used, or one that it continues. 0 if there is none."""
-    rows = run(_USED, (series.kind, name, series.key, series.axes)).fetchall()
-    return max((int(version) for params, version in rows if series.continues(json.loads(params))), default=0)
+def position(run: RunStatement, series: JobSeries, name: str, former_names: FormerNames | None = None) -> int | None:
+    """The last version of a name that a series has used, or one that it continues. None if it has never used any.
+    `former_names` are by default the stored ones."""
+    former_names = keep_rules.former_names(run) if former_names is None else former_names
+    return max(
+        (
+            int(version)
+            for kind in (series.kind, *former_names.get(series.kind, ()))
+            for params, version in run(_USED, (kind, name, series._replace(kind=kind).key, series.axes)).fetchall()
+            if series.continues(json.loads(params))
+        ),
+        default=None,
+    )
 
 
-def count_unused(run: RunStatement, name: str, used: int, most: int, last: int = NO_LIMIT) -> int:
-    """The number of versions after `used` and up to `last`, counted no further than `most`."""
-    return int(run(_UNUSED, (name, used, last, most)).fetchall()[0][0])
+def last_used(run: RunStatement, series: JobSeries, name: str, former_names: FormerNames | None = None) -> int:
+    return position(run, series, name, former_names) or 0
+
+
+def count_unused(run: RunStatement, name: str, used: int, most: int, last: int = NO_LIMIT, *, in_window: bool) -> int:
+    """The number of versions after `used` and up to `last`, counted no further than `most`. A version that equals the
+    one before it is news only for a job that reads the name `in_window`."""
+    return int(run(_UNUSED if in_window else _UNUSED_CONTENTS, (name, used, last, most)).fetchall()[0][0])
 
 
 def uses_of(run: RunStatement, kind: str, mark: SeriesMark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
@@ -62,14 +86,17 @@ def uses_of(run: RunStatement, kind: str, mark: SeriesMark, inputs: Mapping[str,
     return uses
 
 
-def is_due(run: RunStatement, mark: SeriesMark) -> bool:
+def is_due(run: RunStatement, mark: SeriesMark, inputs: Mapping[str, Input]) -> bool:
     """Whether the trigger of a job with `uses` is due for those versions."""
+    windows = {given["name"] for given in inputs.values() if choices.is_window(given.get("choice", ""))}
     uses = mark["uses"]
     return all(
-        count_unused(run, name, uses[name][0], least, uses[name][1]) >= least for name, least in mark["after"].items()
+        count_unused(run, name, uses[name][0], least, uses[name][1], in_window=name in windows) >= least
+        for name, least in mark["after"].items()
     )
 
 
 def is_superseded(run: RunStatement, kind: str, mark: SeriesMark) -> bool:
-    """Whether another job has used this job's trigger, as happens before an old job is retried."""
-    return any(last_used(run, series_of(kind, mark), name) > used for name, (used, _) in mark.get("uses", {}).items())
+    """Whether the series has moved since this job's inputs were chosen: another job has used its trigger, as happens
+    before an old job is retried, or a roll-back has rewound it."""
+    return any(last_used(run, series_of(kind, mark), name) != used for name, (used, _) in mark.get("uses", {}).items())

@@ -8,32 +8,48 @@ from __future__ import annotations
 
 from coordination.jobs.records import Input
 from coordination.jobs.series import MARK
+from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import lineage
-from coordination.queue.versions import series
+from coordination.queue.tables.files import Version
+from coordination.queue.versions import descent, series
 
 
-def why_stale(run: RunStatement, kind: str, job: StoredSpec, newest: int) -> str:
-    """Why the job must not publish, or "". `newest` is the present version of the name that it publishes, or 0."""
-    name = job["publish"]
-    latest = [given for given in job.get("inputs", {}).values() if given.get("choice") == choices.LATEST]
-    if own := [given for given in latest if given["name"] == name]:
-        if dropped := _first_dropped(run, latest):
+def why_stale(run: RunStatement, seq: int, kind: str, job: StoredSpec, name: str, newest: Version) -> str:
+    """Why job number `seq` must not publish `name`, whose present version is `newest`, or ""."""
+    ancestors = descent.of_job(run, seq)
+    if cut := descent.first_cut(run, ancestors):
+        return f"it descends from {cut.name}@{ancestors.highest[cut.name]}, which was withdrawn or dropped"
+    inputs = list(job.get("inputs", {}).values())
+    own = [given for given in inputs if given.get("name") == name and not choices.is_window(given.get("choice", ""))]
+    if name.startswith(name_of("")) or any(_follows_name(job, given) for given in own):
+        if dropped := first_dropped(run, [given for given in inputs if given.get("choice") == choices.LATEST]):
             return f"it has read {dropped}, which was dropped by hand"
-        if own[0]["version"] != newest:
-            return f"it started from {_shown(name, own[0]['version'])}, but the newest is now {_shown(name, newest)}"
+        known = [given.get("newest", given["version"]) for given in own] or [0]
+        is_own = descent.publications(run, seq).get(name) == newest.version
+        if not (newest.version in known or newest.root in (given.get("root") for given in own) or is_own):
+            return outdated_start(name, max((given["version"] for given in own), default=0), newest.version)
     if MARK in job and series.is_superseded(run, kind, job[MARK]):
         return "the versions that triggered it have already been used"
     return ""
+
+
+def _follows_name(job: StoredSpec, given: Input) -> bool:
+    """False if the user has named the version by its number. A rerun has numbers that its user never wrote."""
+    return "choice" in given or "was_newest" in given or "published_by" in given or "rerun_of" in job
+
+
+def outdated_start(name: str, read: int, newest: int) -> str:
+    return f"it started from {_shown(name, read)}, but the newest is now {_shown(name, newest)}"
 
 
 def doubt(run: RunStatement, job: StoredSpec, newest: int) -> str:
     """What a job that does publish has missed, or "". `newest` is the version that it replaces."""
     name = job["publish"]
     named = [given for given in job.get("inputs", {}).values() if "name" in given]
-    if dropped := _first_dropped(run, [given for given in named if given["name"] == name or "choice" in given]):
+    if dropped := first_dropped(run, [given for given in named if given["name"] == name or "choice" in given]):
         return f"it has read {dropped}, which was dropped by hand"
     read = [given["version"] for given in named if given["name"] == name and "root" in given]
     if read and newest not in read:
@@ -55,17 +71,10 @@ def _last(versions: str) -> int:
     return max((last for _, last in choices.ranges_of(versions)), default=0)
 
 
-def dropped_version_with(run: RunStatement, name: str, root: str) -> int:
-    """The last version of a name with this content that was dropped by hand, or 0."""
-    query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ? AND content = ?"
-    return int(run(query, (name, root)).fetchall()[0][0])
-
-
-def _first_dropped(run: RunStatement, inputs: list[Input]) -> str:
+def first_dropped(run: RunStatement, inputs: list[Input]) -> str:
     query = "SELECT version FROM dropped_versions WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version LIMIT 1"
     for given in inputs:
-        ranges = choices.ranges_of(given["versions"]) if "versions" in given else [(given["version"], given["version"])]
-        for first, last in ranges:
+        for first, last in descent.ranges_of(given):
             for (version,) in run(query, (given["name"], first, last)).fetchall():
                 return f"{given['name']}@{version}"
     return ""

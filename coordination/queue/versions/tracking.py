@@ -8,18 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from coordination.jobs.records import Input
 from coordination.jobs.series import MARK, WAS_STALE, place_of, series_of
+from coordination.jobs.spelling import RECURRING
 from coordination.jobs.states import JobState
+from coordination.jobs.values import choices
 from coordination.queue import origins, specs
-from coordination.queue.commands import NewJob
+from coordination.queue.commands import AttemptDone, NewJob
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import choosing, series
-from coordination.queue.versions.choosing import Gone, Window
+from coordination.queue.versions import choosing, descent, gaps, making, series
+from coordination.queue.versions.choosing import Chosen, Gone, Window
+from coordination.queue.versions.series import COMPLETED, UNSUCCESSFUL
 
-# The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
-COMPLETED = "completed"
-UNSUCCESSFUL = "unsuccessful"
 _FINISH = (
     "UPDATE tracked_jobs AS t SET outcome = ?1, place = "
     "(SELECT coalesce(max(place), 0) + 1 FROM tracked_jobs WHERE outcome = ?1 AND series = t.series) WHERE seq = ?2"
@@ -66,24 +67,26 @@ class Tracking:
         self.unfinished.add(seq)
         choosing.protect(self._run, seq, choosing.late_inputs(spec).values(), with_trees=False)
 
-    def prepare(self, seq: int, kind: str, now_ms: int) -> dict[str, Window]:
+    def prepare(self, seq: int, kind: str, now_ms: int, *, with_descent: bool) -> dict[str, Window]:
         """Chooses the inputs of a job that is about to be claimed, unless an earlier attempt has. Returns its windows
-        by path. Raises Gone or NotDue, and then changes nothing."""
+        by path. Raises Gone or NotDue, and then changes nothing. `with_descent` is `Names.is_upgraded`."""
         stored = self._spec(seq)
         spec = specs.parsed(stored)
         mark = spec.get(MARK)
         changes: dict[str, Any] = {}
         if mark is not None and "after" in mark and "uses" not in mark:
             changes[MARK] = mark = mark | {"uses": series.uses_of(self._run, kind, mark, spec.get("inputs", {}))}
-            if not series.is_due(self._run, mark):
+            if not series.is_due(self._run, mark, spec.get("inputs", {})):
                 raise NotDue
         chosen = {}
         for path, given in choosing.late_inputs(spec).items():
-            used = series.last_used(self._run, series_of(kind, mark), given["name"]) if mark else 0
+            used = series.position(self._run, series_of(kind, mark), given["name"]) if mark else None
             try:
-                chosen[path] = choosing.choose(self._run, seq, given, now_ms, used)
+                chosen[path] = choosing.choose(self._run, seq, given, now_ms, used or 0)
             except Gone as error:
                 raise Gone(f"there are no files for {path!r}: {error}") from None
+            if with_descent and "versions" not in given:
+                chosen[path] = self._described(chosen[path], spec, now_ms, used)
         if chosen:
             changes["inputs"] = spec["inputs"] | {path: choice.input for path, choice in chosen.items()}
             untrusted = (path for path, choice in chosen.items() if choice.is_untrusted)
@@ -91,7 +94,28 @@ class Tracking:
             choosing.protect(self._run, seq, (choice.input for choice in chosen.values()), with_trees=True)
         if changes:
             self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
+        if chosen and with_descent:
+            descent.note_job(self._run, seq, spec | {"inputs": changes["inputs"]})
+            for choice in chosen.values():
+                if "missed" in choice.input and spec.get(RECURRING):
+                    gaps.note(self._run, kind, choice.input, now_ms)
         return {path: choice.window for path, choice in chosen.items() if choice.window is not None}
+
+    def _described(self, choice: Chosen, spec: StoredSpec, now_ms: int, used: int | None) -> Chosen:
+        """Adds what a first choice has passed over: deleted versions, and those after the one that has its tag."""
+        given: Input = choice.input
+        if missed := gaps.missed_by(self._run, given, now_ms, used):
+            given = given | {"missed": missed}
+        if choices.is_tag(given["choice"]) and given["name"] == spec.get("publish"):
+            given = given | {"newest": choosing.select(self._run, given["name"], choices.LATEST, now_ms)[0]}
+        return choice._replace(input=given)
+
+    def with_warnings(self, seq: int, item: AttemptDone) -> AttemptDone:
+        """For the successful attempt of a job in `unfinished`."""
+        if b'"missed":' in (stored := self._spec(seq)):
+            for warning in gaps.warnings(specs.parsed(stored).get("inputs", {}).values()):
+                item = making.warned(item, warning)
+        return item
 
     def finished(self, seq: int, kind: str, state: JobState, now_ms: int) -> None:
         """For a job in `unfinished`."""

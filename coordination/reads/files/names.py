@@ -24,11 +24,11 @@ from coordination.jobs.values import choices
 from coordination.jobs.values.kept_paths import WRITTEN, Kept
 from coordination.queue.tables import attempt_snapshots, deleted_files, file_times, lineage
 from coordination.queue.tables import logs as log_table
-from coordination.queue.tables.files import owner_of
+from coordination.queue.tables.files import FileTable, owner_of
 from coordination.queue.tables.lineage import Lineage
 from coordination.queue.tables.snapshots import Recorded, recorded
 from coordination.queue.tables.tree_refs import CANDIDATES, DEFINITION, NAME, SCHEDULE, TREE_REFS
-from coordination.queue.versions import choosing
+from coordination.queue.versions import choosing, keeping, rolling_back
 from coordination.reads.files import usage as file_usage
 from coordination.reads.files.live_snapshots import hosts_of, live_trees, oldest_reserves
 from coordination.reads.files.owners import FileOwners
@@ -52,6 +52,8 @@ class FileVersion(TypedDict):
     nodes: Annotated[list[str], says("nodes that store this version")]
     times: NotRequired[Annotated[str, says("the encoded modification times of the files; not in a list of names")]]
     made_by: NotRequired[Annotated[Lineage, says("only if a job has made it")]]
+    pinned: NotRequired[bool]
+    withdrawn_at: NotRequired[Annotated[float, says("unix seconds; only for a version that a roll-back has withdrawn")]]
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
 
@@ -68,6 +70,7 @@ class NameVersion(NamedTuple):
     copies: int
     at_ms: int
     times: str = ""  # see `coordination.jobs.values.file_times`; lists of several names omit it
+    withdrawn_ms: int = 0
 
     def as_input(self) -> Input:
         """This version in a job's spec."""
@@ -88,6 +91,8 @@ class NameVersion(NamedTuple):
             "user": user,
             "nodes": nodes,
         }
+        if self.withdrawn_ms:
+            shown["withdrawn_at"] = self.withdrawn_ms / 1000
         return shown | {"times": self.times} if self.times else shown
 
 
@@ -189,7 +194,8 @@ class FileReads:
         self.oldest_reserves = partial(oldest_reserves, run)
         self.hosts = partial(hosts_of, run)
         self.deletion = partial(deleted_files.field_of, run)
-        self.made_from = partial(lineage.made_from, run)
+        self.descendants = partial(rolling_back.descendants, run)
+        self.roll_back = partial(rolling_back.RollBack, run)
         self.usage = partial(file_usage.usage, run)
         self.targets = partial(file_usage.targets, run)
         self.logs_of = partial(log_table.of_attempt, run)
@@ -253,11 +259,33 @@ class FileReads:
         if tag:
             tagged = choosing.newest_with_tag(self._run, name, tag)
             return None if tagged is None else self.find(name, tagged)
-        found = self.newest_up_to(name, version or _ANY_VERSION)
+        found = next(iter(self.versions(name, before=version and version + 1, limit=1)), None)
         return found if found is not None and version in (0, found.version) else None
 
-    def newest_up_to(self, name: str, version: int) -> NameVersion | None:
-        return next(iter(self.versions(name, before=version + 1, limit=1)), None)
+    def find_any(self, name: str, version: int, tag: str = "") -> NameVersion | None:
+        """Like `find`, but a number also finds a withdrawn version."""
+        query = f"SELECT {_WITH_TIMES}, withdrawn_ms FROM withdrawn_versions files WHERE name = ? AND version = ?"  # noqa: S608
+        withdrawn = (NameVersion(*row) for row in self._run(query, (name, version)).fetchall())
+        return self.find(name, version, tag) or next(withdrawn, None)
+
+    def withdrawn(self, name: str) -> str:
+        """The withdrawn versions of a name, such as ``5-9+12``."""
+        rows = self._run("SELECT version FROM withdrawn_versions WHERE name = ? ORDER BY version", (name,))
+        return choosing.shortened(choices.ranges_text(choices.as_ranges(version for (version,) in rows)))
+
+    def is_gone(self, name: str, version: int) -> bool:
+        """Whether this number has been given, and no job can get its version."""
+        return version < FileTable(self._run).next_number(name) and self.find(name, version) is None
+
+    def is_pinned(self, version: NameVersion) -> bool:
+        query = "SELECT 1 FROM version_holds WHERE name = ? AND version = ? AND tag = ?"
+        return bool(self._run(query, (version.name, version.version, keeping.PIN)).fetchall())
+
+    def roots_of(self, name: str, version: int) -> list[str]:
+        """Of one version, or of all for 0. They may be withdrawn."""
+        query = "SELECT root FROM {} WHERE name = ?1 AND version BETWEEN ?2 AND ?3"
+        both = " UNION ALL ".join(map(query.format, ("files", "withdrawn_versions")))
+        return [root for (root,) in self._run(both, (name, version, version or _ANY_VERSION))]
 
     def select(self, name: str, form: str, now_ms: int) -> list[int]:
         """See `choosing.select`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -100,11 +100,12 @@ class Publication(TypedDict):
 
 
 class DroppedVersion(TypedDict):
-    """A version that was dropped by hand, as in a roll-back."""
+    """A version that was dropped by hand, or a roll-back."""
 
     at: At
     name: str
-    version: Annotated[int | None, says("null: all versions")]
+    version: Annotated[int | None, says("null: all versions; with `withdrawn`, the one that is the newest again")]
+    withdrawn: NotRequired[Annotated[list[str], says("only for a roll-back: what it withdrew, such as `net@5-9`")]]
     user: AdminsOnly
 
 

@@ -152,7 +152,7 @@ def _names(history: History, versions: Sequence[CurrentVersion]) -> list[r.NameS
     publications: defaultdict[str, list[Publication]] = defaultdict(list)
     for publication in history["publications"]:
         publications[publication["name"]].append(publication)
-    dropped = {(drop["name"], drop["version"]) for drop in history["drops"]}
+    dropped = {(drop["name"], drop["version"]) for drop in history["drops"] if "withdrawn" not in drop}
     return [
         {
             "name": current.name,

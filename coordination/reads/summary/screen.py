@@ -184,6 +184,8 @@ def _deploy(change: DefinitionChange) -> str:
 
 
 def _drop(drop: DroppedVersion) -> str:
+    if "withdrawn" in drop:
+        return f"{drop['name']} was rolled back to version {drop['version']}"
     return f"{drop['name']}@{drop['version']} was dropped" if drop["version"] else f"all of {drop['name']} was dropped"
 
 

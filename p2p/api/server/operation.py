@@ -95,10 +95,11 @@ def string(
     return Query(name, about, schema | ({} if default is None else {"default": default}), of)
 
 
-def flag(name: str, about: str) -> Query[bool]:
-    """A query parameter that is 1 (true) or 0; 0 if it is absent."""
-    schema = {"type": "string", "enum": ["0", "1"], "default": "0"}
-    return Query(name, about, schema, lambda request: query_text(request, name, ("0", "1")) == "1")
+def flag(name: str, about: str, *, default: bool = False) -> Query[bool]:
+    """A query parameter that is 1 (true) or 0."""
+    if_absent = str(int(default))
+    schema = {"type": "string", "enum": ["0", "1"], "default": if_absent}
+    return Query(name, about, schema, lambda request: (query_text(request, name, ("0", "1")) or if_absent) == "1")
 
 
 # The parameters of every read of replicated state (`context.read_point`).

@@ -34,20 +34,24 @@ def apply(
     show: Annotated[bool, flag("--show", "Print the jobs.yaml that is in force, as it was written.")] = False,
     reset: Annotated[bool, flag("--reset", "Delete the applied definition, and use the leader's own file.")] = False,
     replace: Annotated[
-        bool, flag("--replace", "Also replace the populator's jobs that have not started, if their kind has changed.")
+        bool,
+        flag(
+            "--replace/--no-replace", "Replace the populator's jobs that have not started, if their kind has changed."
+        ),
+    ] = True,
+    allow_delete: Annotated[
+        bool, flag("--allow-delete", "Accept that a smaller keep, or a removed reader of @new, deletes versions.")
     ] = False,
     history: Annotated[bool, flag("--history", "List the last ten applied definitions, with their changes.")] = False,
     version: Annotated[
         int | None, option("--version", "N", "With --show, the version to print (default: the one in force).", min=1)
     ] = None,
-    revert: Annotated[
-        int | None, option("--revert", "N", "Version to return to, with its code. Implies --replace.", min=1)
-    ] = None,
+    revert: Annotated[int | None, option("--revert", "N", "Version to return to, with its code.", min=1)] = None,
     yes: Annotated[bool, flag("--yes", "Upload a working_dir larger than 1 GiB without confirmation.")] = False,
 ) -> CommandResult | None:
     """Apply a jobs.yaml with kinds, schedules and loops to the whole cluster, or return to an earlier one.
 
-    The folders that its kinds name are uploaded. New jobs use the definition immediately, and existing jobs keep
+    The folders that its kinds name are uploaded. New jobs use the definition immediately, and running jobs keep
     theirs. The nodes' own files then have no effect. Needs the role admin.
     """
     if (file is not None) + show + reset + history + (revert is not None) != 1:
@@ -55,18 +59,19 @@ def apply(
         raise Usage(f"give one of {choices}", "for example: p2pctl jobs apply config/jobs.yaml")
     if version is not None and not show:
         raise Usage("--version needs --show", f"to return to that version: p2pctl jobs apply --revert {version}")
-    if replace and (show or history):
-        raise Usage("--replace needs FILE or --reset", "for example: p2pctl jobs apply --replace config/jobs.yaml")
+    if not replace and file is None and not reset:
+        raise Usage("--no-replace needs FILE or --reset", "for example: p2pctl jobs apply --no-replace jobs.yaml")
     client = call.client()
     try:
         if show:
             return _show(client, _path("/definition", version=version), as_json=call.as_json)
         if history:
             return _history(client)
+        query = {"dry_run": dry_run or None, "allow_delete": allow_delete or None}
         if revert is not None:
-            plan = client.post_once(_path("/definition/revert", dry_run=dry_run), {"version": revert})
+            plan = client.post_once(_path("/definition/revert", **query), {"version": revert})
         else:
-            path = _path("/definition", dry_run=dry_run, replace=replace)
+            path = _path("/definition", **query, replace=replace)
             plan = client.delete(path) if file is None else _send(client, file, path, yes=yes)
     except CommandFailed as error:
         if error.status == 404 and error.field == "version":
@@ -75,13 +80,13 @@ def apply(
             ) from None
         raise
     warnings = (f"warning: {text}" for text in plan["warnings"])
-    lines = [*_changes(plan), *warnings, _outcome(plan, replaces=replace or revert is not None)]
+    lines = [*_changes(plan), *warnings, _outcome(plan, replaces=replace)]
     return CommandResult(plan, [plain(line) for line in lines])
 
 
 def _path(route: str, **query: int | None) -> str:
     """Leaves out the parameters that are not set."""
-    given = "&".join(f"{name}={int(value)}" for name, value in query.items() if value)
+    given = "&".join(f"{name}={int(value)}" for name, value in query.items() if value is not None)
     return f"{route}?{given}" if given else route
 
 
@@ -172,10 +177,10 @@ def _change(change: JsonObject) -> str:
 
 def _outcome(plan: JsonObject, *, replaces: bool) -> str:
     in_force = f"version {plan['version']}" if plan["version"] else "the leader's file"
-    jobs = count(plan["replaced"], "waiting job") if replaces else ""
+    jobs = count(plan["replaced"], "waiting job") if plan["replaced"] else ""
     replaced = jobs and (f"; {jobs} would be replaced" if plan["dry_run"] else f"; replaced {jobs}")
     if not plan["changes"]:
         return f"no changes; {in_force} is in force{replaced}"
     if plan["dry_run"]:
         return f"dry run; {in_force} stays in force{replaced}"
-    return f"{in_force} is in force{replaced or '; existing jobs keep their definition'}"
+    return f"{in_force} is in force{replaced if replaces else '; existing jobs keep their definition'}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -13,9 +14,9 @@ import typer
 
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
-from coordination.wording import files_of, size_of
+from coordination.wording import count, few, files_of, size_of
 from p2p.cli import transfers, versions
-from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
 from p2p.cli.client import CliClient
 from p2p.cli.commands.space import freed_lines, usage
 from p2p.cli.complete import a_file
@@ -35,6 +36,9 @@ Name = Annotated[
 ]
 NameOrTag = Annotated[
     str, argument("NAME", "Name in the cluster, such as models/best, models/best@3 or models/best@TAG.", a_file)
+]
+AllowEmpty = Annotated[
+    bool, flag("--allow-empty", "Accept that a trainer loses the last version that it continues from.")
 ]
 NEWEST = ("latest", "newest")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
@@ -133,7 +137,7 @@ def show(
             f"{version['files']:,}",
             size_of(version["size"]),
             age(time.time() - version["created_at"]),
-            " ".join(version["tags"]) or "-",
+            _marks(version),
             {0: "-", -1: "all"}.get(version["copies"], str(version["copies"])),
             _nodes(version),
             version["made_by"]["job"] if "made_by" in version else "-",
@@ -146,7 +150,14 @@ def show(
     has_lineage = any("made_by" in version for version in response["versions"])
     if response.get("cursor"):
         say(f"these are the newest {len(rows):,} versions; --limit N shows more, and --limit 0 shows all")
+    if withdrawn := response.get("withdrawn"):
+        say(f"{response['name']}@{withdrawn}: withdrawn; p2pctl files rollback to one of these restores it")
     return CommandResult(response, [table if has_lineage else table.without({"JOB", "FROM"})])
+
+
+def _marks(version: JsonObject) -> str:
+    states = ["(pinned)"] * ("pinned" in version) + ["(withdrawn)"] * ("withdrawn_at" in version)
+    return " ".join([*version["tags"], *states]) or "-"
 
 
 def _made_from(version: JsonObject) -> str:
@@ -165,28 +176,34 @@ def put(
     call: Invocation,
     path: Annotated[Path, argument("PATH", "Local file or folder to upload.")],
     name: Name,
-    kind: Annotated[str, option("--kind", "KIND", "Category of the content, such as model.")] = "data",
+    kind: Annotated[
+        str | None, option("--kind", "KIND", "Category of the content, such as model (default: data).")
+    ] = None,
     tag: Annotated[list[str] | None, option("--tag", "WORD", "Tag for this version. Repeatable.")] = None,
-    copies: Annotated[int, option("--copies", "N", "Number of replicas (0: cluster setting, -1: all nodes).")] = 0,
+    copies: Annotated[
+        int | None, option("--copies", "N", "Number of replicas (default or 0: cluster setting, -1: all nodes).")
+    ] = None,
     keep: Annotated[int, option("--keep", "N", "Number of versions to keep (0: all).")] = 0,
 ) -> CommandResult:
     """Upload a file or folder under a name, which jobs can use with --input NAME.
 
-    The upload becomes the newest version of the name. Only content that the cluster does not have yet is sent.
-    Credentials in a folder, such as .env and private keys, are left out unless its .p2pignore includes them.
+    The upload becomes the newest version of the name, unless it equals that version. Only content that the cluster does
+    not have yet is sent. Credentials in a folder, such as .env and private keys, are left out unless its .p2pignore
+    includes them.
     """
     if not path.exists():
         turned = "the path comes first: p2pctl files put PATH NAME" if Path(name).exists() else ""
         raise Usage(f"PATH: there is no {str(path)!r}", turned)
-    name = new_name(name)
+    name, tags = new_name(name), checked_tags(tag or [])
     client = call.client()
     with transfers.sending(client) as sender:
-        upload = sender.send_named(path, copies=max(copies, 0))
-        times = sender.send_times(upload, copies=max(copies, 0))
+        upload = sender.send_named(path, copies=max(copies or 0, 0))
+        times = sender.send_times(upload, copies=max(copies or 0, 0))
     tree, sent = upload.tree, upload.uploaded
-    body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
+    body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "tags": tags, "keep": keep}
+    body |= {field: value for field, value in (("kind", kind), ("copies", copies)) if value is not None}
     body |= {"times": times} if times else {}
-    response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
+    response = client.post_once("/files", body)
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"
     news = f"{size_of(sent)} sent" if response["created"] else "unchanged"
     return CommandResult(
@@ -259,15 +276,23 @@ def _one_version(client: CliClient, text: str) -> JsonObject:
 
 
 @command(app, "drop")
-def drop(call: Invocation, name: Name) -> CommandResult:
-    """Drop a name, or one version of it, and free its space unless a job or another name needs the content."""
+def drop(
+    call: Invocation,
+    name: Name,
+    alone: Annotated[bool, flag("--alone", "Drop only this version, even if others descend from it.")] = False,
+    allow_empty: AllowEmpty = False,
+) -> CommandResult:
+    """Drop a name, or one version of it, and free its space unless a job or another name needs the content.
+
+    This cannot be undone. To take back a bad version with all that came from it, use files rollback.
+    """
     client = call.client()
     base, version, wants_newest = read_name(name)
     if wants_newest:
         version = _one_version(client, name)["versions"][0]["version"]
-    response = client.delete(f"/files/{quote(f'{base}@{version}' if version else base)}")
-    count = response["dropped"]
-    which = f"version {version}" if version else f"{count} version{'s' * (count != 1)}"
+    path = f"/files/{quote(f'{base}@{version}' if version else base)}"
+    response = client.delete(path + _query(alone=alone, allow_empty=allow_empty))
+    which = f"version {version}" if version else count(response["dropped"], "version")
     action = f"dropped {which} of {response['name']}"
     lines = freed_lines(action, response)
     if needed := response["still_needed"]:
@@ -276,6 +301,93 @@ def drop(call: Invocation, name: Name) -> CommandResult:
     if descendants := response.get("made_from_it"):
         lines.append(f"these were made from it, and stay: {', '.join(descendants)}")
     return CommandResult(response, lines)
+
+
+@command(app, "rollback")
+def roll_back(
+    call: Invocation,
+    name: Annotated[
+        str, argument("NAME@VERSION", "The last good version, such as models/best@3 or models/best@TAG.", a_file)
+    ],
+    dry_run: Annotated[bool, flag("--dry-run", "Only show what would change.")] = False,
+    allow_empty: AllowEmpty = False,
+) -> CommandResult:
+    """Make an earlier version the newest again, and take back all that came from the later ones.
+
+    The later versions and their descendants are withdrawn, and the jobs that read one of them are cancelled. Withdrawn
+    versions stay for a day, and a roll-back to one of them restores it.
+    """
+    if not name.partition("@")[2]:
+        raise Usage(
+            f"give the version to return to, as in {name.rstrip('@')}@3",
+            f"p2pctl files show {name.rstrip('@')} lists them",
+        )
+    client = call.client()
+    base, at, form = name.partition("@")
+    base, version, _ = read_name(base if choices.is_late(name) else name)
+    version = version or _one_version(client, base + at + form)["versions"][0]["version"]
+    path = f"/files/{quote(base)}/rollback{_query(dry_run=dry_run, allow_empty=allow_empty)}"
+    plan = client.post_once(path, {"version": version})
+    return CommandResult(plan, list(_about_roll_back(plan)))
+
+
+def _about_roll_back(plan: JsonObject) -> Iterator[str]:
+    target = f"{plan['name']}@{plan['version']}"
+    yield f"dry run; {target} would be the newest version" if plan["dry_run"] else f"{target} is the newest version"
+    cancelled = plan["cancelled"] and f"{count(plan['cancelled_count'], 'job')}, such as {plan['cancelled'][0]}"
+    lists = {
+        "withdrawn": ", ".join(plan["withdrawn"]),
+        "restored": ", ".join(plan["restored"]),
+        "cancelled": few(plan["cancelled"]) if plan["cancelled_count"] == len(plan["cancelled"]) else cancelled,
+        "went into the withdrawn versions, and stay": ", ".join(plan["surviving_sources"]),
+        "descendants that stay, because they belong to others": ", ".join(plan["versions_of_others"]),
+        "jobs of others, which keep running but publish nothing": few(plan["jobs_of_others"]),
+    }
+    yield from (f"{label}: {items}" for label, items in lists.items() if items)
+    for reader in plan["rewound"]:
+        missing = f", but will not get {reader['name']}@{reader['missing']}" if reader["missing"] else ""
+        start = f"after {reader['name']}@{reader['used']}" if reader["used"] else f"from the oldest of {reader['name']}"
+        yield f"{reader['series']} continues {start}{missing}"
+
+
+@command(app, "tag")
+def tag_version(
+    call: Invocation,
+    name: NameOrTag,
+    tags: Annotated[list[str], argument("TAG...", "Words such as promoted.")],
+    undo: Annotated[bool, flag("--undo", "Remove the tags.")] = False,
+) -> CommandResult:
+    """Tag a version. NAME@TAG is the newest version with that tag, and a kind's keep deletes none that has one."""
+    return _mark(call, name, {"remove": tags} if undo else {"add": checked_tags(tags)})
+
+
+@command(app, "keep")
+def keep_version(
+    call: Invocation, name: NameOrTag, undo: Annotated[bool, flag("--undo", "Remove the pin.")] = False
+) -> CommandResult:
+    """Pin a version, so that it is never deleted automatically."""
+    return _mark(call, name, {"pinned": not undo})
+
+
+def _mark(call: Invocation, name: str, changes: JsonObject) -> CommandResult:
+    client = call.client()
+    (found,) = _one_version(client, name)["versions"]
+    which = f"{found['name']}@{found['version']}"
+    response = client.post_state(f"/files/{quote(which)}/tags", changes)
+    return CommandResult(response, [f"{which}: {_marks(response['version'])}"])
+
+
+def checked_tags(tags: list[str]) -> list[str]:
+    """Raises Usage."""
+    try:
+        return [*map(choices.check_tag, tags)]
+    except ValueError as error:
+        raise Usage(str(error)) from None
+
+
+def _query(**flags: bool) -> str:
+    given = urlencode({name: 1 for name, is_set in flags.items() if is_set})
+    return given and f"?{given}"
 
 
 def read_name(text: str) -> tuple[str, int, bool]:

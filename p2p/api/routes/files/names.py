@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Annotated, Any, NotRequired, cast
+from typing import Annotated, Any, NotRequired
 from urllib.parse import quote
 
 from aiohttp import web
@@ -11,23 +10,21 @@ from pydantic import AfterValidator, Field
 from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
 from coordination.jobs.records import MissingTree
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices, file_times
 from coordination.jobs.values.file_names import NAME as FILE_NAME
-from coordination.jobs.values.file_names import check_name, split_version
+from coordination.jobs.values.file_names import check_name
 from coordination.leader.files.lost import LOST
 from coordination.leader.files.reports import all_missing
 from coordination.queue import commands as c
 from coordination.queue.tables.files import PutAnswer
 from coordination.reads.files.names import FileVersion, NameVersion
 from coordination.responses import AsOf, says
-from p2p.api.routes.files.job_space import Freed, free_trees
 from p2p.api.routes.files.outputs import holders
 from p2p.api.routes.history import NODE
-from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, Json, Relayed, fresh, integer, operation, string
@@ -37,9 +34,6 @@ from p2p.system import disk_space
 
 routes = Routes(tag="files")
 
-NAME = {
-    "name": ("a name such as models/best, or one version such as models/best@3", {"type": "string", "minLength": 1})
-}
 READ_NAME = {
     "name": (
         "a name such as models/best, or one version: models/best@3, models/best@latest or models/best@TAG",
@@ -55,6 +49,7 @@ CURSOR = integer(
 )
 MOST_BYTES = 1 << 60
 _NAME = Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"})
+Tags = Annotated[list[Annotated[ShortWord, AfterValidator(choices.check_tag)]], Field(max_length=20)]
 EXAMPLE = {"name": "models/best", "root": "5f" * 32, "size": 48_000_000, "files": 3, "kind": "model"}
 
 
@@ -68,9 +63,7 @@ class NewFiles(StrictModel):
     size: Whole = Field(ge=0, le=MOST_BYTES, description="total size in bytes")
     files: Whole = Field(ge=0, le=1_000_000, description="number of files")
     kind: ShortWord = Field("data", description="category of the files, such as model")
-    tags: Annotated[list[ShortWord], Field(max_length=20)] = Field(
-        default_factory=list, description="tags for finding the files"
-    )
+    tags: Tags = Field(default_factory=list, description="tags for finding the files; a tag holds its version")
     copies: Whole = Field(
         0, ge=-1, le=100, description="number of replicas; 0: the setting files.copies; -1: every node"
     )
@@ -95,6 +88,7 @@ class FileVersions(TypedDict):
     name: str
     versions: list[FileVersion]
     cursor: Annotated[int | None, says("pass it as `cursor` for older versions; null on the last page")]
+    withdrawn: NotRequired[Annotated[str, says("the versions that a roll-back has withdrawn, such as `5-9+12`")]]
     as_of: AsOf
 
 
@@ -104,13 +98,6 @@ class MissingFileList(TypedDict):
     missing: Annotated[list[MissingTree], says("lost ones first")]
     complete: Annotated[bool, says("false: the leader is new, and has not compared the files with their holders yet")]
     as_of: AsOf
-
-
-class DroppedFiles(Freed):
-    name: str
-    dropped: Annotated[int, says("number of versions deleted")]
-    still_needed: Annotated[int, says("number of deleted versions whose content a job or another name still needs")]
-    made_from_it: NotRequired[Annotated[list[str], says("versions whose jobs read the deleted one, as `best@4-6`")]]
 
 
 class NodeFilesRoom(TypedDict):
@@ -133,7 +120,7 @@ async def listing(request: web.Request) -> Json[FileList]:
     found = await node_context.dispatcher.ask(
         lambda reader: reader.files.newest(prefix=prefix, after=after, limit=limit)
     )
-    return answer(request, {"files": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
+    return answer(request, {"files": await shown(node_context, found), "as_of": as_of}, as_of=as_of)
 
 
 @routes.get("/files/{name:.+}", Policy(VIEWER))
@@ -143,11 +130,19 @@ async def one(request: web.Request) -> Json[FileVersions]:
     node_context = context(request)
     wanted = wanted_version(request)
     as_of = await node_context.read_point(request)
-    found, cursor = [await find_version(node_context, wanted)], None
-    if "@" not in request.match_info["name"]:
+    withdrawn = ""
+    if "@" in request.match_info["name"]:
+        found, cursor = [await find_version(node_context, wanted)], None
+    else:
+        withdrawn = await node_context.dispatcher.ask(lambda reader: reader.files.withdrawn(wanted.name))
+        if not withdrawn:
+            await find_version(node_context, wanted)
         found, cursor = await _page(node_context, wanted.name, CURSOR.of(request), VERSION_LIMIT.of(request))
-    versions = await _shown(node_context, found)
-    return answer(request, {"name": wanted.name, "versions": versions, "cursor": cursor, "as_of": as_of}, as_of=as_of)
+    versions = await shown(node_context, found)
+    body: FileVersions = {"name": wanted.name, "versions": versions, "cursor": cursor, "as_of": as_of}
+    if withdrawn:
+        body["withdrawn"] = withdrawn
+    return answer(request, body, as_of=as_of)
 
 
 def wanted_version(request: web.Request) -> choices.Single:
@@ -160,7 +155,7 @@ def wanted_version(request: web.Request) -> choices.Single:
 
 async def find_version(node_context: Context, wanted: choices.Single) -> NameVersion:
     """Reads this node's copy of the queue. Raises Refused (404)."""
-    found = await node_context.dispatcher.ask(lambda reader: reader.files.find(*wanted))
+    found = await node_context.dispatcher.ask(lambda reader: reader.files.find_any(*wanted))
     if found is None:
         raise Refused(404, wanted.not_found, field="name")
     return found
@@ -176,20 +171,25 @@ async def _page(
     return found[:limit], found[limit - 1].version if len(found) > limit else None
 
 
-async def _shown(node_context: Context, found: list[NameVersion]) -> list[FileVersion]:
+async def shown(node_context: Context, found: list[NameVersion]) -> list[FileVersion]:
     stored_at = {version.root: version.at_ms / 1000 for version in found}
     nodes = await holders(node_context, stored_at)
-    owners = await node_context.dispatcher.ask(
-        lambda reader: reader.files.users_of({version.name for version in found})
+    owners, made_by, pinned = await node_context.dispatcher.ask(
+        lambda reader: (
+            reader.files.users_of({version.name for version in found}),
+            reader.files.lineage_of(found),
+            set(filter(reader.files.is_pinned, found)),
+        )
     )
-    shown = [version.as_json(owners.get(version.name), nodes.get(version.root, [])) for version in found]
-    made_by = await node_context.dispatcher.ask(lambda reader: reader.files.lineage_of(found))
-    for row in shown:
-        if (row["name"], row["version"]) in made_by:
-            row["made_by"] = made_by[row["name"], row["version"]]
-        if (absence := node_context.dispatcher.files.absence(row["root"])) is not None:
+    rows = [version.as_json(owners.get(version.name), nodes.get(version.root, [])) for version in found]
+    for version, row in zip(found, rows, strict=True):
+        if (version.name, version.version) in made_by:
+            row["made_by"] = made_by[version.name, version.version]
+        if version in pinned:
+            row["pinned"] = True
+        if (absence := node_context.dispatcher.files.absence(version.root)) is not None:
             row["missing"] = str(absence)
-    return shown
+    return rows
 
 
 @routes.get("/missing-files", Policy(VIEWER))
@@ -205,18 +205,11 @@ async def missing(request: web.Request) -> Json[MissingFileList]:
     return answer(request, {"missing": trees, "complete": dispatcher.files.is_surveyed, "as_of": as_of}, as_of=as_of)
 
 
-def _named(request: web.Request) -> tuple[str, int]:
-    """Returns the name and version in the path. Raises Refused (404)."""
-    try:
-        return split_version(request.match_info["name"])
-    except ValueError as error:
-        raise Refused(404, str(error), field="name") from None
-
-
 @routes.post("/files", Policy(MEMBER))
 @operation("putFiles", fresh(), body=NewFiles, example=EXAMPLE, problems=(409,))
 async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
-    """Registers an uploaded tree as the newest version of a name, unless it already is. A name belongs to the user
+    """Registers an uploaded tree as the newest version of a name, unless it already is. That version then gains the
+    `tags`, and keeps its `kind` and `copies` unless they are given. A name belongs to the user
     who stored its first version. A member cannot create a name that starts with another user's, as in `ann/`."""
     node_context = context(request)
     dispatcher = node_context.dispatcher
@@ -226,17 +219,22 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
         await _check_there(node_context, times_root)
     if body.name.startswith(name_of("")):
         ownership.check_owner(f"the state of a training loop ({body.name})", None, field="name")
-    if ownership.is_restricted() and await dispatcher.ask(lambda reader: reader.files.find(body.name, 0)) is None:
+    newest = await dispatcher.ask(lambda reader: reader.files.find(body.name, 0))
+    if ownership.is_restricted() and newest is None:
         await ownership.check_new_name(node_context, body.name)
-    fields = {**body.model_dump(), "tags": tuple(body.tags), **_acting()}
-    fields["spares_from"] = await dispatcher.keeper.first_unused(body.name) if body.keep else 0
-    made: PutAnswer = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields, numbers_once=True))
+    fields = {**body.model_dump(), "tags": tuple(body.tags), **acting()}
+    if newest is not None and newest.root == body.root:
+        fields |= {name: getattr(newest, name) for name in ("kind", "copies") if name not in body.model_fields_set}
+    fields["keep"] = await dispatcher.keeper.usable_keep(body.keep)
+    made: PutAnswer = await dispatcher.propose(
+        c.PutFiles(dispatcher.now_ms(), **fields, numbers_once=True, descent=True)
+    )
     for hook in dispatcher.hooks.files_put:
         hook()
     return answer(request, made, as_of=node_context.as_of())
 
 
-def _acting() -> dict[str, Any]:
+def acting() -> dict[str, Any]:
     """The fields of a command that say who changes a name."""
     return {"user": CALLER.get().owner, "only_own": ownership.is_restricted()}
 
@@ -251,30 +249,6 @@ async def _check_there(node_context: Context, root: str) -> None:
         if await node_context.files.is_on_a_node(root):
             raise Refused(503, "the node that has these files has not reported them yet")
         raise Refused(409, "no node has these files; upload and name them with p2pctl files put", field="root")
-
-
-@routes.delete("/files/{name:.+}", Policy(MEMBER))
-@operation("dropFiles", fresh(), body=Nothing, path=NAME, problems=(404,))
-async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
-    """Deletes a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
-    is kept."""
-    node_context = context(request)
-    name, version = _named(request)
-    dispatcher = node_context.dispatcher
-    versions = await dispatcher.ask(
-        lambda reader: [reader.files.find(name, version)] if version else [*reader.files.versions(name)]
-    )
-    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version, **_acting(), by_hand=True))
-    roots = [candidate.root for candidate in versions if candidate is not None]
-    needed = set[str]()
-    with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
-        needed = await node_context.files.leader.needed_files(roots)
-    freed = await free_trees(node_context, set(roots) - needed)
-    still_needed = sum(root in needed for root in roots)
-    result = cast(DroppedFiles, {"name": name, "dropped": dropped, "still_needed": still_needed, **freed})
-    if version and (descendants := await dispatcher.ask(lambda reader: reader.files.made_from(name, version))):
-        result["made_from_it"] = descendants
-    return answer(request, result, as_of=node_context.as_of())
 
 
 @routes.get("/nodes/{id}/files", Policy(VIEWER, LOCAL))

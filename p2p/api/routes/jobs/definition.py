@@ -30,7 +30,8 @@ from p2p.transfer.download import Unavailable
 routes = Routes()
 
 DRY_RUN = flag("dry_run", "only validate, and show what would change")
-REPLACE = flag("replace", "also replace the populator's jobs that have not started, if their kind has changed")
+REPLACE = flag("replace", "replace the populator's jobs that have not started, if their kind has changed", default=True)
+ALLOW_DELETE = flag("allow_delete", "accept that a smaller `keep` or a removed reader of `@new` deletes versions")
 MAX_VERSION = 1 << 53
 EARLIER = integer("version", "a version of the history, instead of the one in force", least=1, most=MAX_VERSION)
 VERSION = Header("X-P2P-Definition", "version of the applied definition; 0: the leader's file", {"type": "integer"})
@@ -103,7 +104,7 @@ async def versions(request: web.Request) -> Json[DefinitionHistory]:
 )
 @operation(
     "applyDefinition",
-    query=(DRY_RUN, REPLACE),
+    query=(DRY_RUN, REPLACE, ALLOW_DELETE),
     reads=NewDefinition,
     example={"text": "kinds: {hello: {command: [echo, hello]}}"},
     problems=(409, 507),
@@ -120,7 +121,11 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
     kinds, warnings = await _from_bytes(request) if request.content_type == BYTES else (await _from_json(request), [])
     await _check_folders(node, kinds)
     plan = await node.operations.applier.apply(
-        kinds, dry_run=DRY_RUN.of(request), replace=REPLACE.of(request), list_files=partial(_list_files, node)
+        kinds,
+        dry_run=DRY_RUN.of(request),
+        replace=REPLACE.of(request),
+        may_delete=ALLOW_DELETE.of(request),
+        list_files=partial(_list_files, node),
     )
     plan["warnings"][:0] = warnings
     await node.access.refresh()
@@ -133,7 +138,7 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
 )
 @operation(
     "revertDefinition",
-    query=(DRY_RUN,),
+    query=(DRY_RUN, ALLOW_DELETE),
     body=EarlierDefinition,
     headers=(KEY,),
     example={"version": 1},
@@ -142,7 +147,8 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
 )
 async def revert(request: web.Request, body: EarlierDefinition) -> Json[DefinitionPlan]:
     """Applies an earlier definition again, with the code that it had, as a new version. It also replaces the
-    populator's jobs that have not started, if their kind has changed. Repeating a request makes no further version."""
+    populator's jobs that have not started, if their kind has changed. It never lowers a `keep`. Repeating a request
+    makes no further version."""
     node = context(request)
     await node.read_point(request)
     applier, key = node.operations.applier, ownership.scoped_key(node, idempotency_key(request))
@@ -151,7 +157,7 @@ async def revert(request: web.Request, body: EarlierDefinition) -> Json[Definiti
     plan = await applier.apply(
         kinds,
         dry_run=DRY_RUN.of(request),
-        replace=True,
+        may_delete=ALLOW_DELETE.of(request),
         revert=Revert(body.version, key),
         list_files=partial(_list_files, node),
     )
@@ -160,12 +166,14 @@ async def revert(request: web.Request, body: EarlierDefinition) -> Json[Definiti
 
 
 @routes.delete("/definition", Policy(ADMIN, check=receive_body, audit="response"))
-@operation("resetDefinition", query=(DRY_RUN, REPLACE), body=Nothing, problems=(409,))
+@operation("resetDefinition", query=(DRY_RUN, REPLACE, ALLOW_DELETE), body=Nothing, problems=(409,))
 async def reset(request: web.Request, body: Nothing) -> Json[DefinitionPlan]:
     """Deletes the applied definition, so that the leader's own jobs.yaml is in force again. The history keeps it."""
     node = context(request)
     await node.read_point(request)
-    plan = await node.operations.applier.return_to_files(dry_run=DRY_RUN.of(request), replace=REPLACE.of(request))
+    plan = await node.operations.applier.return_to_files(
+        dry_run=DRY_RUN.of(request), replace=REPLACE.of(request), may_delete=ALLOW_DELETE.of(request)
+    )
     await node.access.refresh()
     return answer(request, plan)
 

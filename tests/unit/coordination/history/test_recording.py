@@ -93,7 +93,7 @@ async def test_work_publications_and_deploys_outlive_keep(fleet):
     fleet.run(gauntlet := await fleet.next("gauntlet"), "first", result={"games": 40, "win_rate": 0.6})
     fleet.put("net-9", "second", "second")
     fleet.run(await fleet.next("gauntlet"), "second", result={"games": 40, "win_rate": 0.1})
-    fleet.drop("best-9", 1)
+    fleet.drop("best-9", 1, alone=True, may_empty=True)
     await fleet.define(LEARNING, dry_run=True)
     await fleet.populator.populate()
     await fleet.applier.return_to_files(dry_run=False)

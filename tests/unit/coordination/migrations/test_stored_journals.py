@@ -10,6 +10,7 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
+from coordination.queue.versions import keep_rules
 from coordination.reads.streaks import StreakReads
 from tests.support.queues import open_queue
 from tests.support.stored_releases import COMMITS, unpack
@@ -26,6 +27,20 @@ def test_replayed_journal_gives_the_same_rows_as_the_stored_queue(commit: str, t
             replayed.apply_batch(journal.execute(query, (stored.applied_index,)).fetchall())
         assert dump(stored)["jobs"]
         assert dump(replayed) == dump(stored)
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_stored_queue_keeps_its_versions_when_it_changes_to_the_present_rules(commit: str, tmp_path: Path) -> None:
+    unpack(commit, tmp_path)
+    with closing(QueueState(str(tmp_path / "data/n1/state.db"))) as stored:
+        before = dump(stored)
+        switch = c.SetKeepRules(stored.now_ms, keep_rules.NONE.text)
+        stored.apply_batch([(stored.applied_index + 1, stored.applied_term, c.encode(switch))])
+        after = dump(stored)
+    assert [after[table] for table in ("files", "lineage", "jobs")] == [
+        before[table] for table in ("files", "lineage", "jobs")
+    ]
+    assert [row[:2] for row in after["version_facts"]] == [row[:2] for row in before["lineage"]]
 
 
 @pytest.mark.parametrize("commit", COMMITS)

@@ -69,6 +69,11 @@ EVERY_COMMAND = [
     c.NoteHang(1, "a", 2, "it may be hung", True),
     c.KeepResumeChecks(1, (c.ResumeCheck("a", 2, False, "out/last.pt", "", 1, "out/last.pt"),)),
     c.NoteAttempts(1, (c.AttemptNote("a", 2, '{"started": 1}'),)),
+    c.RollBack(1, "net", 3, "ann", only_own=True, may_empty=True, key="k"),
+    c.MarkVersion(1, "net", 3, ("promoted",), ("",)),
+    c.SetKeepRules(1, "{}"),
+    c.TrimSeries(1, "play", "play size=9"),
+    c.ExpireVersions(1),
     c.Bind(1, 2, b"{}", ("0" * 64,), "no outputs", cancel=True),
     c.DeleteFiles(1, ("a",), "by hand", logs=True, inputs=True, force=True),
     c.Lay(1, (), (), (), "", "", "", (422, "there is no job 'b'", "jobs[3].depends_on[0]")),
@@ -137,7 +142,7 @@ def test_trailing_defaults_are_omitted() -> None:
 
 
 def test_new_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(c, "LATER", {"AttemptDone": ("metrics", "details"), "Finish": ("times",)})
+    monkeypatch.setattr(c, "LATER", {"AttemptDone": ("metrics", "details"), "Finish": ("times", "descent")})
     done = c.AttemptDone("a", 1, "w", False, None, "boom", 1, True, 3, "cuda_oom", 8_000, b"{}")
     entry = c.Finish(5, (done._replace(metrics=b"{}"),), lineage=True, times=True)
     assert c.decode(c.encode(entry, LEVEL)) == entry

@@ -439,7 +439,30 @@ async def test_equal_states_of_two_iterations_are_two_iterations(site: Site) -> 
         site.run_one()
         site.run_one(root="e" * 64)
     assert await site.keeper.turn() == 0
-    assert site.tags == ["iteration-4 done"]
+    assert site.tags == ["iteration-4 done", "iteration-3", "iteration-2", "iteration-1"]
+
+
+async def test_state_rolls_back_like_any_name_and_the_loop_goes_on_from_there(site: Site) -> None:
+    roots = []
+    for _ in range(3):
+        await site.keeper.turn()
+        roots.append(site.run_all())
+    await site.keeper.turn()
+    plan = site.apply(c.RollBack(site.clock.now, "loops/x", 1))
+    assert (plan["withdrawn"], plan["cancelled_count"]) == (["loops/x@2-3"], 2)
+    assert await site.keeper.turn() == 2
+    assert [job["inputs"]["state"]["root"] for job in site.jobs("pending", "waiting")] == [roots[0]] * 2
+    assert site.commands("waiting") == ["learn 2"]
+
+
+async def test_new_leader_does_not_store_a_state_again_that_was_rolled_back(site: Site) -> None:
+    for result in ({}, {"accuracy": 1}):
+        await site.keeper.turn()
+        site.run_all(result=result)
+    assert await site.keeper.turn() == 0
+    site.apply(c.RollBack(site.clock.now, "loops/x", 1))
+    await site.lead()
+    assert (await site.keeper.turn(), site.tags) == (2, ["iteration-1"])
 
 
 # -- the populator -----------------------------------------------------------------------------------------------------

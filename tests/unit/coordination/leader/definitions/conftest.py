@@ -34,9 +34,10 @@ class Fleet(LocalLeader):
         self.applier = DefinitionApplier(self.dispatcher, self.scheduler, self.populator)
         await self.dispatcher.begin_term()
 
-    async def define(self, text, *, dry_run=False, **roots):
+    async def define(self, text, *, dry_run=False, replace=False, may_delete=False, **roots):
         folders = {name: {"working_dir": root} for name, root in roots.items()}
-        return await self.applier.apply(Kinds.parse(text).with_folders(folders), dry_run=dry_run)
+        kinds = Kinds.parse(text).with_folders(folders)
+        return await self.applier.apply(kinds, dry_run=dry_run, replace=replace, may_delete=may_delete)
 
     async def revert(self, version, *, dry_run=False, key=None):
         kinds, revert = await self.applier.stored(version), Revert(version, key or new_key())

@@ -162,12 +162,14 @@ async def test_plan_warns_of_all_that_would_keep_jobs_from_running(fleet):
         assert cause in warning
 
 
-async def test_plan_warns_of_typos_that_would_keep_the_fleet_busy_in_vain(fleet):
+async def test_plan_catches_typos_that_would_keep_the_fleet_busy_in_vain(fleet):
     fleet.publish("model", OLD)
     text = "kinds: {k: {command: [x], inputs: model, publish: %s}}\nloops: {a: {jobs: [kind: k], until: {%s: 5}}}"
     assert (await fleet.define(text % ("model", "iteration")))["warnings"] == []
-    frozen, endless = (await fleet.define(text % ("modle", "iterations")))["warnings"]
-    assert "publishes any more" in frozen and "did you mean `iteration`" in endless
+    with pytest.raises(InvalidInput, match="did you mean `iteration`"):
+        await fleet.define(text % ("model", "iterations"))
+    (frozen,) = (await fleet.define(text % ("modle", "iteration")))["warnings"]
+    assert "publishes any more" in frozen
 
 
 async def test_loop_whose_jobs_do_not_fit_together_is_rejected_but_only_a_warning_in_a_file(fleet):

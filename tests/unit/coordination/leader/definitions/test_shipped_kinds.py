@@ -7,7 +7,6 @@ import pytest
 from config.settings import ROOT
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.leader.keeper import SeriesKeeper
 from coordination.leader.monitoring import recurring_facts, recurring_work
 from coordination.leader.submitting.flows import flow_of_job
 from coordination.leader.submitting.submission import Submission
@@ -93,7 +92,7 @@ async def test_keep_of_the_example_spares_what_users_scheduled_while_its_kinds_w
         await fleet.turn()
         assert [spec["series"]["key"] for spec in fleet.finish_all()] == ["training"]
     await fleet.elect(SHIPPED, enabled=False)
-    await SeriesKeeper(fleet.dispatcher).run()
+    await fleet.dispatcher.keeper.run(at_once=True)
     assert fleet.state._db.execute("SELECT count(*) FROM jobs").fetchall() == [(12,)]
 
 

@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from coordination import causes
 from coordination.leader.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -49,16 +50,33 @@ def root_of(content):
 
 
 class LearningFleet(Fleet):
-    def put(self, name, *contents, tags=()):
+    def put(self, name, *contents, tags=(), keep=0, user=""):
         """Returns the number of the last version."""
         for content in contents:
             made = self.apply(
-                c.PutFiles(self.clock.now, name, root_of(content), 1, 1, "data", tags, 0, 0, numbers_once=True)
+                c.PutFiles(
+                    self.clock.now,
+                    name,
+                    root_of(content),
+                    1,
+                    1,
+                    "data",
+                    tags,
+                    0,
+                    keep,
+                    user,
+                    numbers_once=True,
+                    descent=True,
+                )
             )
         return made["version"]
 
-    def drop(self, name, version=0):
-        assert self.apply(c.DropFiles(self.clock.now, name, version, by_hand=True)) >= 1
+    def drop(self, name, version=0, **allowed):
+        assert self.apply(c.DropFiles(self.clock.now, name, version, by_hand=True, descent=True, **allowed)) >= 1
+
+    def roll_back(self, name, version, **more):
+        """Returns the plan or the rejection."""
+        return self.apply(c.RollBack(self.clock.now, name, version, **more))
 
     def versions(self, name):
         return sorted(found.version for found in self.reader.files.versions(name))
@@ -79,7 +97,9 @@ class LearningFleet(Fleet):
         outputs = None if content is None else Outputs(root_of(content), 1, 1).packed()
         result = None if result is None else json.dumps(result).encode()
         done = c.AttemptDone(id, job["attempt"], job["worker"], ok, result, None, int(not ok), retryable, 0, "exit")
-        assert self.apply(c.Finish(self.clock.now, (done._replace(outputs=outputs, **more),), lineage=True)) == [None]
+        assert self.apply(
+            c.Finish(self.clock.now, (done._replace(outputs=outputs, **more),), lineage=True, descent=True)
+        ) == [None]
         return self.reader.job(id)
 
     def run(self, id, content=None, **end):
@@ -114,6 +134,12 @@ def not_published(record):
     assert record["state"] == "completed" and "published" not in record
     (warning,) = (warning for warning in record["warning_details"] if warning["code"] == "not_published")
     return warning["fields"]["reason"]
+
+
+def failure(record):
+    """The error of a job that has failed instead of publishing."""
+    assert (record["state"], record["reason"]) == ("failed", causes.NOT_PUBLISHED)
+    return record["error"]
 
 
 @pytest.fixture

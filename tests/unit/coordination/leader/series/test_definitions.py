@@ -35,6 +35,8 @@ async def test_learning_fleet_is_applied_without_a_warning(fleet):
         ('{"net-{size}": 1}', '{"net-{board}": 1}', "needs it|needs the param 'board'"),
         ("[9, 9, 13]", "[9, a b]", "'best-a b' is not a valid name"),
         ("pending: 3", "pending: 3, after: {x: 1}", "cannot be combined with `after`"),
+        ("keep: 6", "keep: 60000", "kinds.selfplay.keep: the kinds keep 120,014 versions .* room for 100,000"),
+        ("3}, vary: {size: [9, 13]}}", "3}, vary: {size: [9, 13], lr: [1, 2]}}\n    params: {lr: 1}", "differ in lr,"),
         ("pending: 3", "total: 3", "pending: is missing"),
         ('"best-{size}@latest"}\n    outputs: [games]', '"best-{size}@new"}\n    outputs: [games]', "populate.after"),
     ],
@@ -44,6 +46,23 @@ async def test_mistake_is_rejected_with_its_place(fleet, right, wrong, message):
     with pytest.raises(InvalidInput, match=message):
         await fleet.define(LEARNING.replace(right, wrong))
     assert fleet.dispatcher.definitions.applied is None
+
+
+async def test_variants_must_not_overwrite_a_model_that_another_kind_reads(fleet):
+    text = LEARNING.replace("best-{size}", "best").replace(', best: "best@latest"}', "}")
+    with pytest.raises(InvalidInput, match=r"gauntlet\.publish: its variants differ in size, but overwrite"):
+        await fleet.define(text)
+
+
+@pytest.mark.parametrize("shared", ["games", "best"])
+async def test_variants_may_share_a_window_and_compete_through_a_gate(fleet, shared):
+    assert (await fleet.define(LEARNING.replace(f"{shared}-{{size}}", shared)))["warnings"] == []
+
+
+async def test_number_that_is_gone_is_rejected(fleet):
+    fleet.put("net", 1, 2, keep=1)
+    with pytest.raises(InvalidInput, match="net@1 was deleted"):
+        await fleet.define("kinds: {ladder: {command: [x], inputs: {first: net@1}}}")
 
 
 async def test_keep_is_rejected_if_each_job_publishes_another_name(fleet):

@@ -40,16 +40,16 @@ async def test_leader_learns_which_folders_and_trees_the_nodes_can_delete(fleet)
     assert trimmed == [(2, {ids[0]: 1}, [root_of("a")])]
 
 
-async def test_times_of_a_version_are_freed_with_it_if_it_outlasts_its_job(fleet):
+async def test_times_of_a_version_are_freed_with_it(fleet):
     await fleet.define(f"kinds:\n{PLAY}")
-    await play(fleet, "a")
+    (maker,) = await play(fleet, "a")
     file_times.put_for_version(fleet.state._db.execute, "uploads", 1, f"tree:{root_of('times')}")
     fleet.start(reader := await fleet.job(inputs={"batch": "uploads@last1"}))
     await play(fleet, *"bc")
     fleet.dispatcher.hooks.trimmed.append((trimmed := []).append)
     fleet.finish(reader)
     await fleet.populate()
-    assert trimmed == [(1, {}, sorted(map(root_of, ["a", "times"])))]
+    assert trimmed == [(2, {maker: 1}, sorted(map(root_of, ["a", "times"])))]
 
 
 async def test_failed_jobs_push_out_only_each_other(fleet):
@@ -80,21 +80,21 @@ async def test_version_stays_while_an_unfinished_job_reads_it(fleet, text):
 
 async def test_tagged_version_and_pinned_job_stay(fleet):
     await fleet.define(f"kinds:\n{PLAY}")
-    await play(fleet, "a")
+    (tagged,) = await play(fleet, "a")
     fleet.put("uploads", "a", tags=("milestone",))
     (pinned,) = await play(fleet, "b")
     fleet.apply(c.MarkJobs(fleet.clock.now, (pinned,), PIN))
     ids = await play(fleet, *"cde")
-    assert (fleet.versions("uploads"), fleet.ids("play", "completed")) == ([1, 2, 4, 5], [pinned, *ids[1:]])
+    assert (fleet.versions("uploads"), fleet.ids("play", "completed")) == ([1, 2, 4, 5], [tagged, pinned, *ids[1:]])
 
 
 async def test_queue_checks_again_what_the_leader_wants_to_delete(fleet):
     await fleet.define(f"kinds:\n{PLAY}")
     await play(fleet, *"ab")
     fleet.run(await fleet.next("play"), "c")
-    assert fleet.reader.series.surplus("play", 2, {}).versions == [("uploads", 1)]
+    assert fleet.reader.series.surplus(fleet.reader.series.rules(), ["play"], 2).versions == [("uploads", 1)]
     fleet.start(await fleet.job(inputs={"in": "uploads@last3"}))
-    fleet.apply(c.Trim(fleet.clock.now, "play", 2, ()))
+    fleet.apply(c.TrimSeries(fleet.clock.now, "play", "play"))
     assert fleet.versions("uploads") == [1, 2, 3]
 
 

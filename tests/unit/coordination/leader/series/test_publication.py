@@ -8,7 +8,7 @@ from coordination import job_warnings
 from coordination.errors import InvalidInput
 from coordination.queue import commands as c
 from coordination.reads.specs import body_of
-from tests.unit.coordination.leader.series.conftest import LEARNING, not_published, root_of
+from tests.unit.coordination.leader.series.conftest import LEARNING, failure, not_published, root_of
 
 LAST_LOSS = json.dumps({"loss": [0.2, 0.1, 0.9, 5]}).encode()
 
@@ -77,29 +77,66 @@ async def test_only_the_first_of_two_trainings_from_one_version_publishes(fleet,
     ids = [await fleet.job(inputs={"from": "net@latest"}, publish="net") for _ in range(2)]
     assert all(map(fleet.start, ids))
     assert fleet.finish(ids[0], "a")["published"] == first
-    assert not_published(fleet.finish(ids[1], "b")) == "stale"
+    second = fleet.finish(ids[1], "b")
+    assert f"but the newest is now net@{first}" in failure(second) and second["outputs"][0]["root"] == root_of("b")
     again = await fleet.submit(**body_of(fleet.reader.stored.find(ids[1]), fleet.dispatcher.kinds), rerun_of=ids[1])
-    assert not_published(fleet.run(again["id"], "c")) == "stale"
+    assert "the newest is now" in failure(fleet.run(again["id"], "c"))
     assert fleet.reader.files.find("net", 0).root == root_of("a")
 
 
-@pytest.mark.parametrize(("content", "version"), [("b", 3), ("a", 2)])
-async def test_job_with_a_plain_name_publishes_as_before_but_warns(fleet, content, version):
-    fleet.put("net", "seed")
-    ids = [await fleet.job(inputs=["net"], publish="net") for _ in range(2)]
-    assert fleet.run(ids[0], "a")["warnings"] == []
-    record = fleet.run(ids[1], content)
-    assert record["published"] == version and "started from net@1, and the newest was net@2" in record["warnings"][0]
+@pytest.mark.parametrize(
+    ("text", "publishes"), [("net", False), ("net@latest", False), ("net@promoted", False), ("net@2", True)]
+)
+async def test_slow_job_replaces_a_newer_version_only_if_it_named_its_own_by_number(fleet, text, publishes):
+    fleet.put("net", "first", "seed", tags=("promoted",))
+    fleet.start(slow := await fleet.job(inputs={"from": text}, publish="net"))
+    fleet.run(await fleet.job(inputs={"from": text}, publish="net"), "fast")
+    assert fleet.finish(slow, "slow")["state"] == ("completed" if publishes else "failed")
+    assert fleet.reader.files.find("net", 0).root == root_of("slow" if publishes else "fast")
+
+
+async def test_job_may_start_from_a_tag_that_was_already_behind_the_newest_version(fleet):
+    fleet.put("net", "good", tags=("promoted",))
+    fleet.put("net", "rejected candidate")
+    assert fleet.run(await fleet.job(inputs={"from": "net@promoted"}, publish="net"), "next")["published"] == 3
+
+
+async def test_equal_outputs_of_different_jobs_are_different_versions(fleet):
+    assert [fleet.run(await fleet.job(publish="scores"), "win")["published"] for _ in range(3)] == [1, 2, 3]
+
+
+async def test_job_that_returns_the_version_that_it_read_adds_none_and_leaves_its_tags(fleet):
+    fleet.put("best", "model", tags=("promoted",))
+    assert fleet.run(await fleet.job(inputs=["best@latest"], publish="best"), "model")["published"] == 1
+    assert [(found.version, found.tags) for found in fleet.reader.files.versions("best")] == [(1, "promoted")]
+
+
+@pytest.mark.parametrize(("form", "jobs"), [("latest", 0), ("last5", 1), ("new", 1)])
+async def test_equal_version_wakes_only_the_readers_of_windows(fleet, form, jobs):
+    fleet.run(await fleet.job(publish="net"), "same")
+    await fleet.define(
+        f"kinds: {{test: {{command: [x], inputs: {{in: net@{form}}}, populate: {{after: {{net: 1}}}}}}}}"
+    )
+    fleet.run(await fleet.next("test"))
+    fleet.run(await fleet.job(publish="net"), "same")
+    assert await fleet.populate() == jobs
 
 
 @pytest.mark.parametrize("form", ["latest", "last3"])
-async def test_games_of_a_dropped_model_are_published_with_a_warning(fleet, form):
-    fleet.put("best", "bad")
+async def test_games_of_a_model_are_not_published_once_it_is_dropped(fleet, form):
+    fleet.put("best", "good", "bad")
     fleet.start(id := await fleet.job(inputs=[f"best@{form}"], publish="games"))
-    fleet.drop("best", 1)
-    assert fleet.finish(id, "games")["warnings"] == [
-        "games@1 was published, although it has read best@1, which was dropped by hand"
-    ]
+    fleet.drop("best", 2)
+    assert "it descends from best@2, which was withdrawn or dropped" in failure(fleet.finish(id, "games"))
+
+
+@pytest.mark.parametrize("version", [0, 1])
+async def test_job_still_publishes_if_its_input_was_dropped_to_free_space(fleet, version):
+    fleet.put("data", "old")
+    fleet.start(id := await fleet.job(inputs=["data"], publish="net"))
+    fleet.put("data", "new")
+    fleet.drop("data", version)
+    assert fleet.finish(id, "net")["published"] == 1
 
 
 @pytest.mark.parametrize("dropped", ["best-9", "net-9"])
@@ -125,7 +162,7 @@ async def test_triggered_job_never_publishes_what_was_dropped_and_that_uses_its_
     assert fleet.run(await fleet.job(publish="best-9"), "bad")["published"] == 3  # a user may
 
 
-async def test_number_is_never_used_twice_and_equal_content_keeps_its_date(fleet):
+async def test_number_is_never_used_twice_and_an_unchanged_upload_changes_nothing(fleet):
     fleet.put("net", "first", "bad")
     fleet.drop("net", 2)
     assert fleet.put("net", "later") == 3
@@ -133,7 +170,7 @@ async def test_number_is_never_used_twice_and_equal_content_keeps_its_date(fleet
     assert fleet.run(await fleet.job(publish="net"), "again")["published"] == 4
     before = fleet.reader.files.find("net", 4)
     fleet.clock.advance(60_000)
-    assert fleet.run(await fleet.job(publish="net"), "again")["published"] == 4
+    assert fleet.put("net", "again") == 4
     assert fleet.reader.files.find("net", 4) == before
 
 
@@ -157,13 +194,6 @@ async def test_lineage_outlasts_the_job_and_goes_with_the_version(fleet):
     assert not fleet.reader.files.lineage_of(versions)
 
 
-async def test_number_that_an_entry_has_reused_does_not_count_as_dropped(fleet):
-    fleet.put("net", "bad")
-    fleet.drop("net", 1)
-    fleet.apply(c.PutFiles(fleet.clock.now, "net", root_of("good"), 1, 1, "data", (), 0, 0))
-    assert fleet.run(await fleet.job(inputs=["net@latest"], publish="net"), "next")["published"] == 2
-
-
 async def test_rerun_warns_if_it_replaces_what_was_made_from_newer_inputs(fleet):
     ids = []
     for content in "ab":
@@ -178,5 +208,5 @@ async def test_versions_that_were_made_from_one_are_found(fleet):
     for number, form in enumerate(["latest", "last2", "last3", "latest"]):
         fleet.put("net", number)
         fleet.run(await fleet.job(inputs=[f"net@{form}"], publish="best"), number)
-    assert fleet.reader.files.made_from("net", 2) == ["best@2-3"]
-    assert fleet.reader.files.made_from("ne", 2) == []
+    assert fleet.reader.files.descendants("net", 2) == ["best@2-3"]
+    assert fleet.reader.files.descendants("ne", 2) == []

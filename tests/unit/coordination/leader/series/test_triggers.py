@@ -186,7 +186,7 @@ async def test_completed_job_that_runs_again_is_judged_anew(fleet):
     fleet.start(id := await fleet.next("infer"))
     fleet.put("net", "by hand")
     assert not_published(fleet.finish(id, "net")) == "stale"
-    fleet.drop("net")
+    fleet.drop("net", may_empty=True)
     fleet.apply(c.Retry(fleet.clock.now, id, rerun=True))
     assert fleet.run(id, "net")["published"] == 2
     assert await fleet.why("infer") == "0 of 1 new versions of uploads"

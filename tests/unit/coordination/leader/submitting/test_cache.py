@@ -252,13 +252,16 @@ async def test_step_runs_again_after_its_dependency_was_retried(leader: Leader) 
     assert (await leader.send(*steps))["cached"] == [True, False]
 
 
-async def test_reused_step_publishes_again_and_its_dependents_get_that_version(leader: Leader) -> None:
+@pytest.mark.parametrize("is_dropped", [False, True])
+async def test_reused_step_adds_no_version_and_its_dependents_get_its_outputs(leader: Leader, is_dropped: bool) -> None:
     steps = [{"publish": "model"}, {"depends_on": ["#0"], "inputs": ["model"]}]
     train, _ = await leader.ran(*steps)
     leader.put("model")
-    leader.apply(c.DropFiles(leader.clock.now, "model", 1))
-    assert (await leader.send(*steps))["cached"] == [True, True]
-    assert leader.versions("model") == [root_of("old"), root_of(train)]
+    if is_dropped:
+        leader.apply(c.DropFiles(leader.clock.now, "model", 1))
+    before, again = leader.versions("model"), await leader.send(*steps)
+    assert (again["cached"], leader.versions("model")) == ([True, True], before)
+    assert "adds no version, although its model@1 is" in again["warnings"][0]
     _, use = (await leader.send(steps[0], steps[1] | {"command": ["other"]}))["ids"]
     record = await leader.settled(use)
     assert (record["state"], record["inputs"]["model"]["root"]) == ("pending", root_of(train))
@@ -271,6 +274,9 @@ async def test_publish_can_be_added_to_a_step_once_it_has_completed(leader: Lead
     leader.complete(train)
     assert (await leader.send({"publish": "model"}))["cached"] == [True]
     assert leader.versions("model") == [root_of(train)]
+    leader.put("model")
+    await leader.send({"publish": "model"})
+    assert leader.versions("model") == [root_of(train), root_of("old")]
 
 
 async def test_repeated_request_gets_the_same_ids(leader: Leader) -> None:

@@ -1,6 +1,6 @@
-"""Withdraws jobs of the populator, so that it submits them again under another definition (`commands.Withdraw`).
+"""Cancels jobs of the populator, so that it submits them again under another definition (`commands.Withdraw`).
 
-The invariant: a job is withdrawn only if that loses no work and affects no other job, and it then counts neither as a
+The invariant: a job is replaced only if that loses no work and affects no other job, and it then counts neither as a
 try nor as a failure. The state machine decides this when it applies the entry, because a claim may have come first.
 A trigger needs nothing here, since only a completion uses it up.
 """
@@ -42,19 +42,22 @@ def unfinished_jobs(run: RunStatement) -> list[PopulatedJob]:
     return [PopulatedJob(*row) for row in run(_UNFINISHED, ())]
 
 
-def may_withdraw(run: RunStatement, seq: int) -> bool:
+def may_replace(run: RunStatement, seq: int) -> bool:
     """For a job of the populator. One that a user has retried is there at that user's request."""
     return bool(run(_STARTS_FROM_NOTHING, (seq, causes.BY_HAND)).fetchall()) and not has_dependents(run, seq)
 
 
-def note_withdrawn(run: RunStatement, seq: int) -> None:
-    """For a job that has just been cancelled. It returns its share of `total`, and its turn under `every_seconds`."""
-    ((kind, spec),) = run("SELECT kind, spec FROM jobs WHERE seq = ?", (seq,)).fetchall()
-    mark = specs.parsed(spec)[MARK]
+def note_replaced(run: RunStatement, id: str) -> None:
+    """For a job that has just been cancelled, also by a roll-back. If it is the populator's, it returns its share of
+    `total`, and its turn under `every_seconds`."""
+    rows = run("SELECT seq, kind, spec FROM jobs WHERE id = ?", (id,)).fetchall()
+    if not rows or (mark := specs.parsed(rows[0][2]).get(MARK)) is None or mark["by"] != "populator":
+        return
+    seq, kind, _ = rows[0]
     run("INSERT INTO totals VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET n = n + 1", (kind, REPLACED))
     if "after" in mark:
         run("UPDATE series SET populated_ms = NULL WHERE key = ?", (mark["key"],))
     else:
         run("UPDATE series SET populated_ms = NULL WHERE kind = ? AND populated_ms IS NOT NULL", (kind,))
-    # `keep` deletes it before the failed jobs, whose records explain the fault and date the count of failures.
+    # `keep` deletes it before the failed jobs, whose records explain the fault.
     run("UPDATE tracked_jobs SET place = 0 WHERE seq = ?", (seq,))

@@ -1,0 +1,350 @@
+"""Takes versions away at a user's request: by a roll-back, which can be undone, or by a drop, which cannot.
+
+The invariant: after a roll-back, nothing that descends from a withdrawn version is chosen again, unless it belongs to
+another user. One entry withdraws the versions, cancels their readers and rewinds the readers of ``@new``, so a trainer
+cannot outrun it. `descent` stops the jobs that it may not cancel from publishing.
+
+A withdrawn version moves to a table of its own, which no input, trigger or `keep` reads. Rolling back to such a version
+moves the cuts that took it just far enough to leave it. That restores its ancestors, and whatever else only they took.
+"""
+
+# ruff: noqa: S608 - the statements are built from constants
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, NamedTuple, TypeVar
+
+from typing_extensions import TypedDict
+
+from coordination.errors import Refused
+from coordination.jobs.series import JobSeries
+from coordination.jobs.training_loops import name_of
+from coordination.jobs.values import choices
+from coordination.queue import commands as c
+from coordination.queue import specs
+from coordination.queue.rows import RunStatement
+from coordination.queue.tables import lineage
+from coordination.queue.tables.files import FileTable, Version
+from coordination.queue.versions import descent, gaps, keep_rules, series
+from coordination.queue.versions.choosing import shortened
+from coordination.queue.versions.descent import Cut
+from coordination.queue.versions.keep_rules import KeepRules
+from coordination.responses import says
+from coordination.wording import few
+
+T = TypeVar("T")
+VersionId = tuple[str, int]
+MOST_LISTED_JOBS = 1_000
+_COLUMNS = ", ".join(Version._fields)
+_ANCESTORS = "coalesce((SELECT ancestors FROM version_facts a WHERE a.name = f.name AND a.version = f.version), '{}')"
+_BEYOND = (
+    f"SELECT name, version, {_ANCESTORS} FROM files f WHERE name = ?1 AND version > ?2 UNION "
+    "SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
+    "WHERE ancestors ->> ?3 > ?2"
+)
+_CHILDREN = "SELECT name, version FROM version_facts CROSS JOIN files USING (name, version) WHERE ancestors ->> ? = ?"
+_SPEC = "CAST(j.spec AS TEXT)"
+_UNFINISHED_JOBS = (
+    f"SELECT j.seq, j.id, j.grp, coalesce({_SPEC} ->> 'user', ''), coalesce({_SPEC} ->> 'recurring', 0) FROM jobs j "
+    "WHERE j.state IN ('waiting', 'pending', 'claimed', 'running')"
+)
+_IS_BEYOND = "EXISTS (SELECT 1 FROM job_descent d WHERE d.seq = j.seq AND d.ancestors ->> ? > ?)"
+_NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
+ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty to the request"
+
+
+class Rewind(TypedDict):
+    """A reader of `@new` whose position has changed."""
+
+    series: str
+    name: str
+    used: Annotated[int, says("the last version that now counts as used")]
+    missing: Annotated[str, says("versions that it will not get, such as `3-7+9`; empty: none")]
+
+
+class RollBackPlan(TypedDict):
+    """What a roll-back does. Each list of versions has an entry for each name, such as `games@51-60`."""
+
+    name: str
+    version: int
+    withdrawn: list[str]
+    restored: Annotated[list[str], says("versions that an earlier roll-back had withdrawn")]
+    cancelled: Annotated[list[str], says("ids of the first thousand jobs that read a withdrawn version")]
+    cancelled_count: int
+    rewound: list[Rewind]
+    surviving_sources: Annotated[
+        list[str], says("versions that went into the withdrawn ones, and not into the target; they may be the cause")
+    ]
+    versions_of_others: Annotated[list[str], says("descendants that stay, because the caller may not change them")]
+    jobs_of_others: Annotated[list[str], says("readers that keep running, but publish nothing; the first thousand")]
+
+
+class Reader(NamedTuple):
+    """An unfinished job or array."""
+
+    seq: int
+    id: str
+    group: str
+    user: str
+    is_recurring: bool
+
+
+class RollBack:
+    """Decides a roll-back without changing anything, so a dry run can use it too. Raises Refused."""
+
+    def __init__(self, run: RunStatement, command: c.RollBack) -> None:
+        self._run, self._command, self._files = run, command, FileTable(run)
+        self._rules = keep_rules.stored(run) or keep_rules.NONE
+        name, version = command.name, command.version
+        self._check_target()
+        self._target = descent.of_versions(run, name, [(version, version)])
+        self._cut = Cut(0, name, version)
+        beyond = run(_BEYOND, (name, version, _path(name))).fetchall()
+        self._beyond = {(of, number): json.loads(ancestors) for of, number, ancestors in beyond}
+        self._moved_cuts, self._restored = self._restoration()
+        self._may_change = {of: self._refusal(of) is None for of, _ in (*self._beyond, *self._restored)}
+        self._withdrawn = sorted(found for found in self._beyond if self._may_change[found[0]])
+        self._restored = {found: cut for found, cut in self._restored.items() if self._may_change[found[0]]}
+        self._check_emptied()
+        readers = self._readers()
+        self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
+        self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
+        self._positions = dict(self._new_positions())
+
+    def _refusal(self, name: str) -> Refused | None:
+        return self._files.refusal(name, self._command.user, only_own=self._command.only_own)
+
+    def _check_target(self) -> None:
+        name, version = self._command.name, self._command.version
+        if not self._files.exists(name):
+            raise Refused(404, f"there are no files {name!r}", field="name")
+        if refused := self._refusal(name):
+            raise refused
+        if not self._files.has(name, version):
+            present = shortened(choices.ranges_text(choices.as_ranges(self._numbers(name)))) or "none"
+            raise Refused(404, f"{name} has no version {version}; those that exist are {present}", field="version")
+
+    def _numbers(self, name: str, after: int = 0, last: int = series.NO_LIMIT) -> list[int]:
+        query = "SELECT version FROM files WHERE name = ? AND version > ? AND version <= ? ORDER BY version"
+        return [version for (version,) in self._run(query, (name, after, last)).fetchall()]
+
+    def _restoration(self) -> tuple[list[Cut], dict[VersionId, int]]:
+        """The cuts as they must be to leave the target, and the versions that none of them takes any more, each with
+        the cut that had withdrawn it."""
+        target = self._target
+        cuts = [
+            cut._replace(last=max(cut.last, target.highest.get(cut.name, 0)))
+            for cut in descent.cuts_after(self._run, target.known_cuts)
+        ]
+        restored = {}
+        query = f"SELECT name, version, cut, {_ANCESTORS} FROM withdrawn_versions f WHERE cut > ? ORDER BY 1, 2"
+        for name, version, n, ancestors in self._run(query, (target.known_cuts,)).fetchall():
+            highest = json.loads(ancestors) | {name: version}
+            if not any(cut.takes(highest) for cut in (self._cut, *(cut for cut in cuts if cut.n >= n))):
+                restored[name, version] = n
+        return cuts, restored
+
+    def _check_emptied(self) -> None:
+        lost = _by_name(self._withdrawn)
+        emptied = [
+            name
+            for name in self._rules.continued
+            if name in lost and name not in _by_name(self._restored) and self._numbers(name) == lost[name]
+        ]
+        if emptied and not self._command.may_empty:
+            problem = f"that would withdraw every version of {few(emptied)}, from which a trainer continues"
+            raise Refused(409, f"{problem}; {ALLOW_EMPTY}", field="version")
+
+    def _readers(self) -> list[Reader]:
+        """The newest first, so that none is cancelled merely as the dependent of another. An iteration of a loop is
+        repeated as a whole, so all its jobs go with one."""
+        values = (_path(self._cut.name), self._cut.last)
+        found = {Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {_IS_BEYOND}", values).fetchall()}
+        found.update(self._arrays(_IS_BEYOND, values))
+        for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
+            of_group = [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND j.grp = ?", (group,)).fetchall()]
+            found.update(job for job in (*of_group, *self._arrays("grp = ?", (group,))) if job.is_recurring)
+        arrays = {job.id for job in found}
+        return sorted((job for job in found if job.id.rpartition(".")[0] not in arrays), reverse=True)
+
+    def _arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
+        query = f"SELECT seq, id, grp, template FROM arrays j WHERE finished_ms IS NULL AND {condition}"
+        for seq, id, group, template in self._run(query, values).fetchall():
+            spec = specs.of_template(template)
+            yield Reader(seq, id, group, spec.get("user") or "", bool(spec.get("recurring")))
+
+    # -- readers of @new -----------------------------------------------------------------------------------------------
+
+    def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
+        """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
+        to the last version that its surviving publications have read."""
+        losing = {self._series_of(found, "lineage") for found in self._withdrawn}
+        regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
+        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
+            if (key in losing or key in regained) and _reads_new(self._rules, kind, name):
+                published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
+                surviving = {*published, *regained.get(key, ())}.difference(self._withdrawn)
+                last = max((self._last_read(found, name) for found in surviving), default=0)
+                if (last < used and key in losing) or (last > used and key in regained):
+                    yield (kind, name, key), last
+
+    def _series_of(self, version: VersionId, table: str) -> str:
+        rows = self._run(f"SELECT series FROM {table} WHERE name = ? AND version = ?", version).fetchall()
+        return str(rows[0][0]) if rows else ""
+
+    def _last_read(self, version: VersionId, name: str) -> int:
+        made = lineage.of_version(self._run, *version)
+        texts = (read["versions"] for read in (made["made_from"] if made else ()) if read.get("name") == name)
+        return max((last for text in texts for _, last in choices.ranges_of(text)), default=0)
+
+    def _rewinds(self) -> Iterator[Rewind]:
+        """A reader misses what `keep` has deleted, and restored versions that it passed while they were away."""
+        restored = _by_name(self._restored)
+        earlier = {n: json.loads(text) for n, text in self._run("SELECT n, positions FROM cuts", ()).fetchall()}
+        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
+            if not _reads_new(self._rules, kind, name):
+                continue
+            position = self._positions.get((kind, name, key), used)
+            passed = [
+                version
+                for version in restored.get(name, ())
+                if earlier[self._restored[name, version]].get(f"{name} {key}", 0) < version <= position
+            ]
+            if position != used or passed:
+                missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
+                yield {
+                    "series": key,
+                    "name": name,
+                    "used": position,
+                    "missing": shortened(choices.ranges_text(missing)),
+                }
+
+    # -- the outcome ---------------------------------------------------------------------------------------------------
+
+    def _surviving_sources(self) -> list[VersionId]:
+        highest = descent.merged(self._run, (descent.Descent(self._beyond[found]) for found in self._withdrawn)).highest
+        sources = (
+            (name, version)
+            for name, last in highest.items()
+            for version in self._numbers(name, self._target.highest.get(name, 0), last)
+        )
+        return [found for found in sources if found not in self._beyond]
+
+    def plan(self) -> RollBackPlan:
+        return {
+            "name": self._command.name,
+            "version": self._command.version,
+            "withdrawn": _in_words(self._withdrawn),
+            "restored": _in_words(self._restored),
+            "cancelled": [job.id for job in self.cancelled[:MOST_LISTED_JOBS]],
+            "cancelled_count": len(self.cancelled),
+            "rewound": list(self._rewinds()),
+            "surviving_sources": _in_words(self._surviving_sources()),
+            "versions_of_others": _in_words(self._beyond.keys() - self._withdrawn),
+            "jobs_of_others": self._spared[:MOST_LISTED_JOBS],
+        }
+
+    def carry_out(self, files: FileTable, now_ms: int) -> None:
+        """The caller cancels the jobs."""
+        run = self._run
+        positions = dict(run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
+        n = descent.add_cut(run, self._cut.name, self._cut.last, positions)
+        for cut in self._moved_cuts:
+            run("UPDATE cuts SET last = ? WHERE n = ?", (cut.last, cut.n))
+        for found in self._withdrawn:
+            _withdraw(run, found, self._series_of(found, "lineage"), n, now_ms)
+        for found in self._restored:
+            _restore(run, files, found)
+        for row, used in self._positions.items():
+            run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
+
+
+def _withdraw(run: RunStatement, version: VersionId, key: str, cut: int, now_ms: int) -> None:
+    """Its number counts as dropped, so that it is never given again. Its content does not, because a repeated
+    training may rightly give the same."""
+    is_version = "WHERE name = ? AND version = ?"
+    run(
+        f"INSERT INTO withdrawn_versions SELECT {_COLUMNS}, ?, ?, ? FROM files {is_version}",
+        (key, cut, now_ms, *version),
+    )
+    run(f"DELETE FROM files {is_version}", version)
+    run(f"UPDATE lineage SET series = '' {is_version}", version)
+    run(_NOTE_DROPPED, (*version, ""))
+
+
+def _restore(run: RunStatement, files: FileTable, version: VersionId) -> None:
+    is_version = "WHERE name = ? AND version = ?"
+    ((*row, key),) = run(f"SELECT {_COLUMNS}, series FROM withdrawn_versions {is_version}", version).fetchall()
+    files.insert(Version(*row))
+    run(f"UPDATE lineage SET series = ? {is_version}", (key, *version))
+    for table in ("withdrawn_versions", "dropped_versions"):
+        run(f"DELETE FROM {table} {is_version}", version)
+
+
+def _reads_new(rules: KeepRules, kind: str, name: str) -> bool:
+    readers: Sequence[JobSeries] = rules.readers.get(name, ())
+    return any(kind in (reader.kind, *rules.former_names.get(reader.kind, ())) for reader in readers)
+
+
+# -- drops -------------------------------------------------------------------------------------------------------------
+
+
+def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Refused:
+    """Returns the number of dropped versions. Dropping the newest version takes it back, so the jobs that read it
+    publish nothing. Dropping an older one, or a whole name, only frees space."""
+    name, version = command.name, command.version
+    newest = files.newest(name).version
+    has_earlier = bool(run("SELECT 1 FROM files WHERE name = ? AND version < ? LIMIT 1", (name, version)).fetchall())
+    is_live = bool(run("SELECT 1 FROM files WHERE name = ? AND version = ?", (name, version)).fetchall())
+    if command.by_hand and newest and not files.refusal(name, command.user, only_own=command.only_own):
+        is_oldest_of_several = not has_earlier and version < newest
+        if is_live and not (command.alone or is_oldest_of_several) and (refused := _about_descendants(run, command)):
+            return refused
+        empties = version in (0, newest) and not has_earlier
+        if empties and not command.may_empty and name in (keep_rules.stored(run) or keep_rules.NONE).continued:
+            return Refused(409, f"that would empty {name}, from which a trainer continues; {ALLOW_EMPTY}", field="name")
+    dropped = files.drop(command)
+    if command.by_hand and not isinstance(dropped, Refused) and version == newest > 0 and not command.alone:
+        descent.add_cut(run, name, files.newest(name).version, {})
+    return dropped
+
+
+def descendants(run: RunStatement, name: str, version: int) -> list[str]:
+    """The versions that have read this one, and those that descend from it and from no later one."""
+    return _in_words({*lineage.readers_of(run, name, version), *run(_CHILDREN, (_path(name), version)).fetchall()})
+
+
+def _about_descendants(run: RunStatement, command: c.DropFiles) -> Refused | None:
+    name, version = command.name, command.version
+    if not (found := descendants(run, name, version)):
+        return None
+    ((earlier,),) = run("SELECT max(version) FROM files WHERE name = ? AND version < ?", (name, version)).fetchall()
+    remedy = (
+        f"p2pctl files rollback {name}@{earlier} withdraws them too" if earlier else "rollback needs an earlier one"
+    )
+    alone = "to drop only this version, add --alone, or alone to the request"
+    return Refused(409, f"{few(found)} came from {name}@{version}; {remedy}; {alone}", field="version")
+
+
+def _path(name: str) -> str:
+    """Of a name in the JSON of ancestors."""
+    return f'$."{name}"'
+
+
+def _grouped(pairs: Iterable[tuple[str, T]]) -> Mapping[str, list[T]]:
+    groups = defaultdict(list)
+    for key, value in pairs:
+        groups[key].append(value)
+    return dict(groups)
+
+
+def _by_name(versions: Iterable[VersionId]) -> Mapping[str, list[int]]:
+    return _grouped(sorted(versions))
+
+
+def _in_words(versions: Iterable[VersionId]) -> list[str]:
+    """Such as ``["best@4-6", "games@51-60+62"]``."""
+    return [f"{name}@{choices.ranges_text(choices.as_ranges(of))}" for name, of in _by_name(versions).items()]
