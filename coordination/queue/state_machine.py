@@ -1796,7 +1796,7 @@ class QueueState:
             plan, readers = self._names.roll_back(command, self.now_ms)
         except Refused as refused:
             return refused
-        reason = f"{causes.ROLLED_BACK} to {command.name}@{command.version}, and this job has read a later version"
+        reason = f"{causes.ROLLED_BACK} to {command.name}@{command.version}, which this job would have undone"
         for id in readers:
             self._on_cancel(index, c.Cancel(self.now_ms, (id,), reason))
             replacing.note_replaced(self._run, id)

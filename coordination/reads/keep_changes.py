@@ -1,19 +1,23 @@
-"""Works out what other `KeepRules` would do to the stored versions, before they take effect."""
+"""Works out what another definition means for the stored versions, before it takes effect."""
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
-from coordination.queue.versions import gaps, keeping, series
+from coordination.queue.versions import gaps, keep_rules, keeping, series
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.keep_rules import KeepRules
 from coordination.wording import count, few
 
+_MADE_SINCE = (
+    "SELECT version FROM version_facts CROSS JOIN files USING (name, version) "
+    "WHERE name = ? AND definition > ? ORDER BY version"
+)
 _WITH_OUTPUTS = "SELECT count(DISTINCT seq) FROM outputs WHERE ok AND seq IN (SELECT value FROM json_each(?))"
 
 
@@ -59,6 +63,17 @@ def _doomed(run: RunStatement, rules: KeepRules) -> Iterator[tuple[str, list[tup
 def notices(run: RunStatement, old: KeepRules, new: KeepRules) -> list[str]:
     """Warnings about what the change does to readers of ``@new``, and to the versions of removed kinds."""
     return list(dict.fromkeys([*_about_readers(run, old, new), *_about_removed_kinds(run, old, new)]))
+
+
+def made_since(run: RunStatement, kinds: Iterable[str], definition: int) -> Iterator[str]:
+    """For a revert: what these kinds have published under later definitions, and the roll-back that takes it back."""
+    rules = keep_rules.stored(run) or keep_rules.NONE
+    keys = (key for kind in kinds for keys in keeping.series_of_kind(run, rules, kind).values() for key in keys)
+    for name in keeping.names_of(run, keys):
+        if later := [version for (version,) in run(_MADE_SINCE, (name, definition)).fetchall()]:
+            made = f"the reverted code has published {name}@{shortened(choices.ranges_text(choices.as_ranges(later)))}"
+            ((last,),) = run("SELECT max(version) FROM files WHERE name = ? AND version < ?", (name, later[0]))
+            yield f"{made}, which stay; to withdraw them, roll back to {name}@{last}" if last else f"{made}, which stay"
 
 
 def _about_readers(run: RunStatement, old: KeepRules, new: KeepRules) -> Iterator[str]:

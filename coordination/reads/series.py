@@ -67,6 +67,7 @@ class SeriesReads:
         self.expired = partial(keeping.expired, run)
         self.losses = partial(keep_changes.losses, run)
         self.notices = partial(keep_changes.notices, run)
+        self.made_since = partial(keep_changes.made_since, run)
         self.recent_gaps = partial(gaps.recent, run)
         self.populated_jobs = partial(replacing.unfinished_jobs, run)
         self.may_replace = partial(replacing.may_replace, run)

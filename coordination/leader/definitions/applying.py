@@ -7,12 +7,14 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
+from itertools import islice
 from typing import Annotated, NamedTuple, Protocol
 
 from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
+from coordination.jobs.definition_digests import of_kind
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
@@ -30,6 +32,8 @@ from coordination.reads.reader import QueueReader
 from coordination.responses import says
 
 log = logging.getLogger(__name__)
+
+MOST_NAMES = 20  # about which a revert warns
 
 
 class DefinitionPlan(TypedDict):
@@ -95,6 +99,8 @@ class DefinitionApplier:
             kinds, about_keeps = self._with_present_keeps(kinds) if revert else (kinds, [])
             plan = await self._plan(kinds, dry_run=dry_run, may_delete=may_delete, rejects_mistakes=revert is None)
             plan["warnings"][:0] = [*about_folders, *about_keeps]
+            if revert is not None:
+                plan["warnings"] += await self._made_since(kinds, revert.version)
             if list_files is not None:
                 await self._compare_code(kinds, plan, list_files)
             earlier = self._definitions.applied
@@ -262,6 +268,18 @@ class DefinitionApplier:
             f"kinds.{kind}.keep stays {keep or 'off'}, because a revert never lowers it to {kinds.by_name[kind].keep}"
             for kind, keep in raised.items()
         ]
+
+    async def _made_since(self, kinds: Kinds, version: int) -> list[str]:
+        """Only about the kinds that the revert changes."""
+        present = self._dispatcher.kinds
+        changed = [
+            name
+            for name in present.by_name
+            if name not in kinds.by_name or of_kind(kinds, name) != of_kind(present, name)
+        ]
+        return await self._dispatcher.ask(
+            lambda reader: list(islice(reader.series.made_since(changed, version), MOST_NAMES))
+        )
 
     async def _check(self, kinds: Kinds, *, rejects_mistakes: bool = False) -> checks.Requirements:
         dispatcher = self._dispatcher

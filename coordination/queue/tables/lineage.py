@@ -29,6 +29,7 @@ class Lineage(TypedDict):
 
     job: Annotated[str, says("id of the job whose outputs it is; its record may have been deleted")]
     made_from: list[Ingredient]
+    definition_version: NotRequired[Annotated[int, says("of the applied jobs.yaml that has submitted the job")]]
 
 
 def add(run: RunStatement, name: str, version: int, job: str) -> None:
@@ -50,8 +51,11 @@ def add(run: RunStatement, name: str, version: int, job: str) -> None:
 
 def of_version(run: RunStatement, name: str, version: int) -> Lineage | None:
     """None for a version that a user has put, or that is older than this table."""
-    rows = run("SELECT job, made_from FROM lineage WHERE name = ? AND version = ?", (name, version)).fetchall()
-    return {"job": rows[0][0], "made_from": json.loads(rows[0][1])} if rows else None
+    query = "SELECT job, made_from, definition FROM lineage LEFT JOIN version_facts USING (name, version)"
+    for job, made_from, definition in run(f"{query} WHERE name = ? AND version = ?", (name, version)).fetchall():
+        made: Lineage = {"job": job, "made_from": json.loads(made_from)}
+        return made | {"definition_version": definition} if definition else made
+    return None
 
 
 def readers_of(run: RunStatement, name: str, version: int) -> list[tuple[str, int]]:

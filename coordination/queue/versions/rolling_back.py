@@ -20,6 +20,7 @@ from typing import Annotated, NamedTuple, TypeVar
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
+from coordination.jobs.provenance import DEFINITION_VERSION
 from coordination.jobs.series import JobSeries
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
@@ -27,6 +28,8 @@ from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
+from coordination.queue.tables.access import AccessReads
+from coordination.queue.tables.definition import DEFINITION, NAME
 from coordination.queue.tables.files import FileTable, Version
 from coordination.queue.versions import descent, gaps, keep_rules, series
 from coordination.queue.versions.choosing import shortened
@@ -52,8 +55,12 @@ _UNFINISHED_JOBS = (
     "WHERE j.state IN ('waiting', 'pending', 'claimed', 'running')"
 )
 _IS_BEYOND = "EXISTS (SELECT 1 FROM job_descent d WHERE d.seq = j.seq AND d.ancestors ->> ? > ?)"
+_PUBLISHES = (
+    "j.seq IN (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '') "
+    f"AND {_SPEC} ->> 'publish' = ? AND coalesce({_SPEC} ->> '{DEFINITION_VERSION}', 0) = ?"
+)
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
-ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty to the request"
+ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
 
 
 class Rewind(TypedDict):
@@ -72,7 +79,7 @@ class RollBackPlan(TypedDict):
     version: int
     withdrawn: list[str]
     restored: Annotated[list[str], says("versions that an earlier roll-back had withdrawn")]
-    cancelled: Annotated[list[str], says("ids of the first thousand jobs that read a withdrawn version")]
+    cancelled: Annotated[list[str], says("ids of the first thousand jobs that it cancels")]
     cancelled_count: int
     rewound: list[Rewind]
     surviving_sources: Annotated[
@@ -163,12 +170,19 @@ class RollBack:
         repeated as a whole, so all its jobs go with one."""
         values = (_path(self._cut.name), self._cut.last)
         found = {Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {_IS_BEYOND}", values).fetchall()}
-        found.update(self._arrays(_IS_BEYOND, values))
+        found.update(self._arrays(_IS_BEYOND, values), self._outdated_publishers())
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
             of_group = [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND j.grp = ?", (group,)).fetchall()]
             found.update(job for job in (*of_group, *self._arrays("grp = ?", (group,))) if job.is_recurring)
         arrays = {job.id for job in found}
         return sorted((job for job in found if job.id.rpartition(".")[0] not in arrays), reverse=True)
+
+    def _outdated_publishers(self) -> list[Reader]:
+        """Jobs that still run the reverted code which made the withdrawn versions. They would publish more of those."""
+        in_force = json.loads(AccessReads(self._run).body(DEFINITION, NAME) or "{}").get("version", 0)
+        query = "SELECT definition FROM version_facts WHERE name = ? AND version = ? AND definition <> ?"
+        made = {(found[0], row[0]) for found in self._withdrawn for row in self._run(query, (*found, in_force))}
+        return [Reader(*row) for values in made for row in self._run(f"{_UNFINISHED_JOBS} AND {_PUBLISHES}", values)]
 
     def _arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
         query = f"SELECT seq, id, grp, template FROM arrays j WHERE finished_ms IS NULL AND {condition}"
@@ -325,7 +339,7 @@ def _about_descendants(run: RunStatement, command: c.DropFiles) -> Refused | Non
     remedy = (
         f"p2pctl files rollback {name}@{earlier} withdraws them too" if earlier else "rollback needs an earlier one"
     )
-    alone = "to drop only this version, add --alone, or alone to the request"
+    alone = "to drop only this version, add --alone, or alone=1 to the query"
     return Refused(409, f"{few(found)} came from {name}@{version}; {remedy}; {alone}", field="version")
 
 

@@ -141,18 +141,21 @@ def show(
             {0: "-", -1: "all"}.get(version["copies"], str(version["copies"])),
             _nodes(version),
             version["made_by"]["job"] if "made_by" in version else "-",
+            str(version.get("made_by", {}).get("definition_version", "-")),
             _made_from(version),
         )
         for version in response["versions"]
     ]
-    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "FROM")
+    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "DEFINITION", "FROM")
     table = Table(head, rows, wide=("TAGS", "ON", "FROM"), spare=("KIND", "COPIES", "AGE"))
-    has_lineage = any("made_by" in version for version in response["versions"])
+    makers = [version["made_by"] for version in response["versions"] if "made_by" in version]
+    if not any("definition_version" in made_by for made_by in makers):
+        table = table.without({"DEFINITION"})
     if response.get("cursor"):
         say(f"these are the newest {len(rows):,} versions; --limit N shows more, and --limit 0 shows all")
     if withdrawn := response.get("withdrawn"):
         say(f"{response['name']}@{withdrawn}: withdrawn; p2pctl files rollback to one of these restores it")
-    return CommandResult(response, [table if has_lineage else table.without({"JOB", "FROM"})])
+    return CommandResult(response, [table if makers else table.without({"JOB", "FROM"})])
 
 
 def _marks(version: JsonObject) -> str:

@@ -123,6 +123,21 @@ async def test_trainer_gets_its_batches_again_and_its_cancelled_job_is_no_failur
     assert (inputs["batches"]["versions"], inputs["previous"]["version"]) == ("2-4", 1)
 
 
+async def test_revert_names_the_roll_back_which_also_stops_the_reverted_code(fleet):
+    text = "kinds: {play: {command: [%s], publish: games, keep: 2, populate: {pending: 1}}}"
+    for code, games in (("good", "a"), ("bad", "bcd")):
+        await fleet.define(text % code, replace=True)
+        for content in games:
+            fleet.run(await fleet.next("play"), content)
+    fleet.start(running := await fleet.next("play"))
+    warning = "the reverted code has published games@3-4, which stay; to withdraw them, roll back to games@1"
+    assert warning in (await fleet.revert(1))["warnings"]
+    assert fleet.roll_back("games", 1)["cancelled"] == [running]
+    fleet.run(await fleet.next("play"), "e")
+    fleet.start(await fleet.next("play"))
+    assert fleet.roll_back("games", 1)["cancelled"] == []  # that job is of the definition in force
+
+
 async def test_batches_that_keep_has_deleted_are_reported(fleet):
     await fleet.define(TRAINER % 9)
     await train(fleet, 3)
