@@ -35,17 +35,13 @@ def test_guide_makes_both_sizes_learn_and_its_roll_back_lasts():
         *_, bad, good = versions("best-9")
         assert read_by(bad)["best-9"] == str(good["version"])
 
-        # The operator stops the nodes from starting jobs only so that the test knows which versions exist.
-        for host in operator.hosts:
-            operator.post(f"/nodes/{host}/cordon")
-        eventually(lambda: not any(operator.get(f"/jobs?state={state}")["jobs"] for state in ("claimed", "running")))
-        (best, *_), (net, earlier_net, *_) = versions("best-9"), versions("net-9")
-        operator.type(roll_back.replace("net-9@7", f"net-9@{net['version']}").replace("@4", f"@{best['version']}"))
-        for host in operator.hosts:
-            operator.post(f"/nodes/{host}/uncordon")
+        start = int(read_by(good)["net-9"])
+        operator.post(f"/files/net-9@{start}/tags", {"pinned": True})
+        last = versions("net-9")[0]["version"]
+        operator.type(roll_back.replace("net-9 6", f"net-9 {start}"))
 
-        following = eventually(lambda: [found for found in versions("net-9") if found["version"] > net["version"]])
-        assert read_by(following[-1])["net-9"] == str(earlier_net["version"])
-        assert best["root"] not in [found["root"] for found in versions("best-9")]
+        following = eventually(lambda: [found for found in versions("net-9") if found["version"] > last])
+        assert read_by(following[-1])["net-9"] == str(start)
+        assert bad["version"] not in [found["version"] for found in versions("best-9")]
         assert not operator.get("/jobs?state=failed")["jobs"]
         assert operator.get("/populator")["details"]["problems"] == []

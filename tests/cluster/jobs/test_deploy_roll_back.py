@@ -31,7 +31,7 @@ def test_guide_returns_to_the_good_code_after_the_node_that_received_it_is_lost(
         survivor = cluster.followers()[0]
         for program in ("true", "false"):
             (tmp_path / "game/play").write_text(program)
-            type_at(leader, apply.replace("\napply\n", "\napply '?replace=1'\n"))
+            type_at(leader, apply)
         wait_until(lambda: [job["definition_version"] for job in jobs("pending")] == [2, 2, 2])
         leader.destroy()
         cluster.leader(other_than=leader)
