@@ -70,8 +70,16 @@ class SeriesKeeper:
         self._ran_at: int | None = None  # monotonic ms
         self._settling = asyncio.Lock()
         self._wanted: tuple[Kinds | None, KeepRules] = (None, keep_rules.NONE)  # of the definition in force
+        self._held_back: _Decision | None = None  # the last one, if it has left out a change of that definition
         self.held: list[HeldSeries] = []
-        self.problem = ""  # about a change of the definition that has not taken effect
+
+    @property
+    def problem(self) -> str:
+        """About a change of the definition that has not taken effect, or ""."""
+        if self._held_back is None:
+            return ""
+        remedy = "to accept that, run p2pctl jobs apply --allow-delete with the file, or with --reset"
+        return f"the definition would delete {self._held_back.losses}, so the earlier `keep` and holds stay; {remedy}"
 
     # -- the rules -----------------------------------------------------------------------------------------------------
 
@@ -79,12 +87,10 @@ class SeriesKeeper:
         """Brings the queue's rules up to date, and returns them. It precedes every entry that depends on them."""
         leader = self._leader
         async with self._settling:
-            stored, rules, losses = await self._decide(may_delete=may_delete)
+            stored, rules, losses = decision = await self._decide(may_delete=may_delete)
             if rules.text != (stored or keep_rules.NONE).text and leader.voters().are_upgraded:
                 await leader.propose(c.SetKeepRules(leader.now_ms(), rules.text))
-            remedy = "to accept that, repeat p2pctl jobs apply FILE or --reset with --allow-delete"
-            problem = f"the definition would delete {losses}, so the earlier `keep` stays; {remedy}"
-            self.problem = problem if losses.kinds else ""
+            self._held_back = decision if losses else None
             return rules
 
     async def usable_keep(self, keep: int) -> int:
@@ -106,14 +112,15 @@ class SeriesKeeper:
         return await self._leader.ask(compare)
 
     async def _of_definition(self, kinds: Kinds) -> KeepRules:
+        in_force = self._leader.definition_version
         history = await self._definitions.versions()
-        return await self._validator.run(partial(wanted_rules.of_definition, kinds, history))
+        return await self._validator.run(partial(wanted_rules.of_definition, kinds, history, in_force))
 
     async def _decide(self, *, may_delete: bool) -> _Decision:
         kinds, is_readable = self._leader.kinds, not self._definitions.unreadable
         if self._wanted[0] is not kinds:
-            self._wanted = (kinds, await self._of_definition(kinds))
-        defined = self._wanted[1]
+            self._wanted, self._held_back = (kinds, await self._of_definition(kinds)), None
+        defined, held_back = self._wanted[1], self._held_back
 
         def decide(reader: QueueReader) -> _Decision:
             stored = reader.series.rules()
@@ -121,7 +128,10 @@ class SeriesKeeper:
             earlier = stored or defined._replace(former_names={})
             schedules = reader.series.schedules_of_users()
             rules = wanted_rules.completed(defined, kinds, schedules, earlier) if is_readable else earlier
-            losses = reader.series.losses(rules if may_delete else earlier, rules)
+            if held_back is not None and not may_delete and held_back.rules.text == earlier.text:
+                losses = held_back.losses  # they only grow, and counting them reads every version
+            else:
+                losses = reader.series.losses(rules if may_delete else earlier, rules)
             return _Decision(stored, wanted_rules.without_losses(rules, earlier, losses), losses)
 
         return await self._leader.ask(decide)

@@ -22,7 +22,7 @@ from coordination.reads.keep_changes import Losses
 Numbers = frozenset[tuple[str, int]]  # versions, by name and number
 
 
-def of_definition(kinds: Kinds, history: Sequence[Applied]) -> KeepRules:
+def of_definition(kinds: Kinds, history: Sequence[Applied], in_force: int) -> KeepRules:
     """`history` has the stored definitions. What they name stays, so that the cluster can revert to each. Blocks."""
     keeps = {name: kind.keep for name, kind in kinds.by_name.items() if name != "command" or kind.keep}
     flows = _flows(kinds)
@@ -31,6 +31,7 @@ def of_definition(kinds: Kinds, history: Sequence[Applied]) -> KeepRules:
         former_names={name: sorted(kind.aliases) for name, kind in kinds.by_name.items() if kind.aliases},
         readers=_readers_of_new(kinds),
         definitions=[0, *sorted(applied.version for applied in history)] if keeps or kinds.loops else (),
+        in_force=in_force,
         continued=sorted({*_continued(flows), *map(name_of, kinds.loops)}),
     )
     return _with_numbers(rules, _numbers(flows).union(*(_numbers_in(applied.text) for applied in history)))

@@ -238,7 +238,7 @@ CREATE TABLE IF NOT EXISTS version_times (
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS version_times_by_root ON version_times (root) WHERE root IS NOT NULL;
 -- Of a version that a job has made. `ancestors` is JSON (coordination/queue/versions/descent), `same_as` is the first of
--- the consecutive versions with this content, and `definition` has submitted the job.
+-- the consecutive versions with this content, and `definition` was in force when the job got its files.
 CREATE TABLE IF NOT EXISTS version_facts (
     name TEXT NOT NULL, version INTEGER NOT NULL, ancestors TEXT NOT NULL, same_as INTEGER NOT NULL, definition INTEGER,
     PRIMARY KEY (name, version)
@@ -254,9 +254,11 @@ CREATE TABLE IF NOT EXISTS job_descent (
     seq INTEGER PRIMARY KEY, ancestors TEXT NOT NULL, known_cuts INTEGER NOT NULL, inputs TEXT NOT NULL,
     published TEXT NOT NULL DEFAULT '{}'
 );
--- Each roll-back, and each drop of a name's newest version. `positions` is JSON: the rows of `used_versions` before it.
+-- The versions after `last` and up to `highest` that a roll-back or a drop has taken (coordination/queue/versions/descent).
+-- For undoing a roll-back, its first cut has the rows of `used_versions` before it, and the ranges that it has `reopened`.
 CREATE TABLE IF NOT EXISTS cuts (
-    n INTEGER PRIMARY KEY, name TEXT NOT NULL, last INTEGER NOT NULL, positions TEXT NOT NULL
+    n INTEGER PRIMARY KEY, name TEXT NOT NULL, last INTEGER NOT NULL, highest INTEGER NOT NULL,
+    positions TEXT NOT NULL DEFAULT '{}', reopened TEXT NOT NULL DEFAULT '[]'
 );
 -- The columns of `files`, and the `series` that the version had in `lineage`.
 CREATE TABLE IF NOT EXISTS withdrawn_versions (
@@ -285,7 +287,11 @@ WHEN NOT EXISTS (SELECT 1 FROM files WHERE name = old.name AND version = old.ver
     DELETE FROM version_holds WHERE name = old.name AND version = old.version;
 END;
 -- One row (coordination/queue/versions/keep_rules).
-CREATE TABLE IF NOT EXISTS keep_rules (n INTEGER PRIMARY KEY, former_names TEXT NOT NULL, body TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS keep_rules (
+    n INTEGER PRIMARY KEY, in_force INTEGER NOT NULL, former_names TEXT NOT NULL, body TEXT NOT NULL
+);
+-- The `keep` with which a name was last uploaded, or with which its loop stores it.
+CREATE TABLE IF NOT EXISTS name_keeps (name TEXT PRIMARY KEY, keep INTEGER NOT NULL, is_upload INTEGER NOT NULL) WITHOUT ROWID;
 -- The newest version of each name that a `keep` has deleted, and what recurring jobs have missed
 -- (coordination/queue/versions/gaps).
 CREATE TABLE IF NOT EXISTS trimmed_names (

@@ -31,6 +31,7 @@ from coordination.queue.versions.making import Failed, Withheld
 
 _TAGGED = "SELECT name, version, tags, coalesce(job, '') FROM files LEFT JOIN lineage USING (name, version)"
 _MADE = "SELECT name, version, job, made_from FROM lineage JOIN files USING (name, version) ORDER BY at_ms, 1, 2"
+_STATES_OF_LOOPS = "SELECT seq, name, version FROM lineage JOIN jobs ON id = job WHERE name LIKE ? ORDER BY 2, 3"
 _WITH_SOURCES = (
     "SELECT seq, spec FROM jobs WHERE instr(spec, '\"inputs\":{') OR instr(spec, '\"from\":{') "
     "OR instr(spec, '\"published\":') ORDER BY seq"
@@ -49,6 +50,8 @@ def upgrade(run: RunStatement) -> None:
     for _ in range(2 if has_sources else 1):  # the first round only finds the ancestors of the jobs in `from`
         _describe_versions(run, made)
         _describe_jobs(run)
+    for seq, name, version in run(_STATES_OF_LOOPS, (name_of("%"),)).fetchall():
+        descent.note_publication(run, seq, name, version)
 
 
 def _describe_jobs(run: RunStatement) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
@@ -21,12 +21,16 @@ _MADE_SINCE = (
 _WITH_OUTPUTS = "SELECT count(DISTINCT seq) FROM outputs WHERE ok AND seq IN (SELECT value FROM json_each(?))"
 
 
-class Losses(NamedTuple):
+@dataclass(frozen=True)
+class Losses:
     """What only the new rules delete."""
 
     versions: Counter[str]  # by name
     results: Counter[str]  # by kind: completed jobs with outputs that are no version
     kinds: set[str]  # whose `keep` deletes them
+
+    def __bool__(self) -> bool:
+        return bool(self.versions or self.results)
 
     def __str__(self) -> str:
         of_names = (f"{count(n, 'version')} of {name}" for name, n in sorted(self.versions.items()))
@@ -48,12 +52,15 @@ def losses(run: RunStatement, old: KeepRules, new: KeepRules) -> Losses:
         ((results,),) = run(_WITH_OUTPUTS, (json.dumps(sorted(set(jobs) - jobs_before)),)).fetchall()
         found.versions.update(lost)
         found.results.update({kind: results} if results else {})
-        found.kinds.update([kind] if lost or results else [])
+        found.kinds.update([kind] if kind and (lost or results) else [])
     return found
 
 
 def _doomed(run: RunStatement, rules: KeepRules) -> Iterator[tuple[str, list[tuple[str, int]], list[int]]]:
-    """For each series: its kind, and the versions and jobs that these rules delete."""
+    """For each series: its kind, and the versions and jobs that these rules delete. The kind is empty for what the
+    next upload of a name deletes, or its loop."""
+    for name, keep, is_upload in run("SELECT name, keep, is_upload FROM name_keeps", ()).fetchall():
+        yield "", keeping.surplus_of_name(run, rules, name, keep, is_upload=is_upload, in_full=True), []
     for kind, keep in rules.keeps.items():
         for keys in keeping.series_of_kind(run, rules, kind).values() if keep else ():
             jobs = [job for key in keys for job in keeping.old_jobs(run, key, keep or 0, most=-1)]

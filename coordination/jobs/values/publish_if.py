@@ -23,8 +23,9 @@ HIGHEST_RATE = 1.000001  # a sum in single precision may exceed 1
 _NUMBER = re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?")
 _WORD = re.compile(r"mAP|m?IoU|[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[0-9]+")
 _RATE = re.compile(
-    r" (rate|pct|percent|percentage|fraction|prob|probability|acc|accuracy|precision|recall|f 1|auc|auroc|auprc|map|"
-    r"m?iou|dice|sensitivity|specificity|exact match|(top|pass|hits?) (at )?[0-9]+|winrate|(win|success) ratio) "
+    r" (rate|pct|percent|percentage|fraction|share|prob|probability|acc|accuracy|precision|recall|f 1|auc|auroc|"
+    r"auprc|map|m?iou|dice|sensitivity|specificity|exact match|"
+    r"(top|pass|hits?) (at )?[0-9]+|winrate|(win|success) ratio) "
 )
 # These make something else of a rate, as in accuracy_gain and frame_rate.
 _NO_RATE = re.compile(

@@ -272,11 +272,8 @@ class DefinitionApplier:
     async def _made_since(self, kinds: Kinds, version: int) -> list[str]:
         """Only about the kinds that the revert changes."""
         present = self._dispatcher.kinds
-        changed = [
-            name
-            for name in present.by_name
-            if name not in kinds.by_name or of_kind(kinds, name) != of_kind(present, name)
-        ]
+        digests = [{(name, of_kind(side, name)) for name in side.by_name} for side in (present, kinds)]
+        changed = {name for name, _ in digests[0] ^ digests[1]}
         return await self._dispatcher.ask(
             lambda reader: list(islice(reader.series.made_since(changed, version), MOST_NAMES))
         )
@@ -296,7 +293,7 @@ class DefinitionApplier:
         if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
             raise kinds.error_at(certain.place, certain.field, certain.text)
         losses, about_versions = await self._dispatcher.keeper.consequences(kinds)
-        if losses.kinds and not may_delete:
+        if losses and not may_delete:
             cause = "by a smaller `keep`, or because a reader of @new is removed"
             remedy = "to allow that, add --allow-delete, or allow_delete=1 to the query"
             raise Refused(409, f"this definition would delete {losses}, {cause}; {remedy}", field="keep")
@@ -308,7 +305,7 @@ class DefinitionApplier:
             "changed_files": [],
             "replaced": 0,
             "warnings": [
-                *([f"this definition deletes {losses}"] if losses.kinds else []),
+                *([f"this definition deletes {losses}"] if losses else []),
                 *about_versions,
                 *required.warnings,
                 *checks.likely_mistakes(self._dispatcher.kinds, required),

@@ -55,7 +55,7 @@ class CacheLookups:
         self._instead: dict[str, str] = {}  # the id that a job would have had -> the id that stands for it
         self._first: dict[str, str] = {}  # key -> the job of this submission that is created with it
         self._reused: dict[int, str] = {}  # by position
-        self._published: dict[str, Input] = {}  # by reused job: the version that was made of its outputs
+        self._published: dict[str, Input | None] = {}  # by reused job: the version with its outputs, if it exists
         self._untrusted: set[str] = set()  # the roots of those versions that have `origins.TAG`
         self._retried: dict[str, tuple[CachedJob, c.NewJob]] = {}  # the reused arrays of which members run again
         self._warnings: dict[int, list[str]] = {}  # about reused jobs, by position
@@ -172,17 +172,18 @@ class CacheLookups:
         if found is None:
             return
         command, version = found
+        newest = await self._leader.ask(lambda reader: reader.files.find(command.name, 0))
+        if newest is not None and newest.root == command.root:
+            version = version or newest.version
         version = version or (await self._leader.propose(command))["version"]
-        stored, newest = await self._leader.ask(
-            lambda reader: (reader.files.find(command.name, version), reader.files.find(command.name, 0))
-        )
-        given: Input = {"name": command.name, "version": version, "root": command.root}
-        times = command.times if stored is None else stored.times  # an existing version has kept its own
-        self._published[id] = given | {"times": times} if times else given
+        stored = await self._leader.ask(lambda reader: reader.files.find(command.name, version)) if version else None
+        self._published[id] = stored and stored.as_input()
         self._untrusted.update([command.root] * (origins.TAG in command.tags))
-        if newest is None or newest.root != command.root:
-            state = f"{command.name}@{version} is {'not the newest version' if stored else 'gone'}"
-            self._passed_over.append(f"{id} is reused and adds no version, although its {state}")
+        if stored is None or (newest is not None and newest.version > version):
+            state = "is not the newest" if stored else "is gone or withdrawn"
+            self._passed_over.append(
+                f"{id} is reused and adds no version, although its version of {command.name} {state}"
+            )
 
 
 def _dropped(warnings: Iterable[JobWarning]) -> str:
@@ -218,14 +219,17 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
     return command, record.get("published", 0) if record["publish"] == name else 0
 
 
-def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set[str]) -> c.NewJob:
-    """Pins the inputs that only reused jobs publish. The versions in the records of those jobs may be gone."""
+def _with_versions(job: c.NewJob, published: Mapping[str, Input | None], untrusted: set[str]) -> c.NewJob:
+    """Pins the inputs that only reused jobs publish. Raises Refused if such a version is gone."""
     if not published or not job.depends_on:
         return job
     inputs, roots = parsed(job.spec).get("inputs", {}), []
     for path, job_input in inputs.items():
         if (by := job_input.get("published_by")) and all(id in published for id in by):
-            inputs[path] = max((published[id] for id in by), key=lambda version: version["version"])
+            if gone := [id for id in by if published[id] is None]:
+                problem = f"the step {gone[0]} is reused, but its version of {job_input['name']} is gone or withdrawn"
+                raise Refused(409, f"{problem}; to make a new one: p2pctl rerun {gone[0]}", field="inputs")
+            inputs[path] = max(filter(None, map(published.get, by)), key=lambda version: version["version"])
             roots += [inputs[path]["root"], *file_times.roots_of([inputs[path]])]
     if not roots:
         return job

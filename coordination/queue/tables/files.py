@@ -192,7 +192,7 @@ class FileTable:
     def free_name(self, name: str) -> None:
         """A name without versions has no owner."""
         if not self.exists(name):
-            for table in ("file_users", "trimmed_names"):
+            for table in ("file_users", "trimmed_names", "name_keeps"):
                 self._run(f"DELETE FROM {table} WHERE name = ?", (name,))  # noqa: S608 - a constant
 
     def refusal(self, name: str, user: str, *, only_own: bool) -> Refused | None:

@@ -29,7 +29,7 @@ class Lineage(TypedDict):
 
     job: Annotated[str, says("id of the job whose outputs it is; its record may have been deleted")]
     made_from: list[Ingredient]
-    definition_version: NotRequired[Annotated[int, says("of the applied jobs.yaml that has submitted the job")]]
+    definition_version: NotRequired[Annotated[int, says("of the applied jobs.yaml under which the job got its files")]]
 
 
 def add(run: RunStatement, name: str, version: int, job: str) -> None:

@@ -48,19 +48,19 @@ class Cut(NamedTuple):
     n: int
     name: str
     last: int  # the last version that it leaves
+    highest: int = NO_CUT  # lower only if it takes a restored line again, beside which the name has continued
 
-    def takes(self, highest: Mapping[str, int]) -> bool:
-        return highest.get(self.name, 0) > self.last
+    def takes(self, ancestors: Mapping[str, int]) -> bool:
+        return self.last < ancestors.get(self.name, 0) <= self.highest
 
 
 def cuts_after(run: RunStatement, n: int) -> list[Cut]:
-    return [Cut(*row) for row in run("SELECT n, name, last FROM cuts WHERE n > ? ORDER BY n", (n,)).fetchall()]
+    return [Cut(*row) for row in run("SELECT n, name, last, highest FROM cuts WHERE n > ? ORDER BY n", (n,)).fetchall()]
 
 
-def add_cut(run: RunStatement, name: str, last: int, positions: Mapping[str, int]) -> int:
-    """Returns its number. `positions` are those of the readers of ``@new``, for a later restoration."""
-    insert = "INSERT INTO cuts (name, last, positions) VALUES (?,?,?) RETURNING n"
-    return int(run(insert, (name, last, json.dumps(positions))).fetchall()[0][0])
+def add_cut(run: RunStatement, cut: Cut) -> int:
+    """Returns its number."""
+    return int(run("INSERT INTO cuts (name, last, highest) VALUES (?,?,?) RETURNING n", cut[1:]).fetchall()[0][0])
 
 
 def first_cut(run: RunStatement, descent: Descent) -> Cut | None:

@@ -23,6 +23,7 @@ class KeepRules(NamedTuple):
     readers: Mapping[str, Sequence[JobSeries]] = {}  # by name: the series that read it through ``@new``
     numbers: Mapping[str, Sequence[int]] = {}  # by name: the versions that a definition or a schedule names
     definitions: Sequence[int] = ()  # the stored ones, with 0 for the nodes' own files
+    in_force: int = 0  # which of them
     continued: Sequence[str] = ()  # the names from which a trainer continues
 
     @property
@@ -34,7 +35,9 @@ NONE = KeepRules()
 
 
 def store(run: RunStatement, text: str) -> None:
-    run("INSERT OR REPLACE INTO keep_rules VALUES (1, ?, ?)", (json.dumps(_parsed(text).former_names), text))
+    """Two fields also get a column of their own, because claims and triggers need them."""
+    rules = _parsed(text)
+    run("INSERT OR REPLACE INTO keep_rules VALUES (1,?,?,?)", (rules.in_force, json.dumps(rules.former_names), text))
 
 
 def stored(run: RunStatement) -> KeepRules | None:
@@ -42,8 +45,11 @@ def stored(run: RunStatement) -> KeepRules | None:
 
 
 def former_names(run: RunStatement) -> FormerNames:
-    """They have a column of their own, because every look at a trigger needs them."""
     return next((json.loads(text) for (text,) in run("SELECT former_names FROM keep_rules", ()).fetchall()), {})
+
+
+def definition_in_force(run: RunStatement) -> int | None:
+    return next((int(version) for (version,) in run("SELECT in_force FROM keep_rules", ()).fetchall()), None)
 
 
 @lru_cache(maxsize=2)

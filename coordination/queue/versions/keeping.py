@@ -218,15 +218,22 @@ def edge_of_name(run: RunStatement, name: str, keep: int) -> int:
     return next((int(edge) for (edge,) in run(query, (name, keep)).fetchall()), 0)
 
 
-def trim_name(run: RunStatement, name: str, keep: int, *, is_upload: bool) -> None:
-    """A script may give the same tag to every upload, so there a tag holds only its newest version."""
-    rules = keep_rules.stored(run) or keep_rules.NONE
+def surplus_of_name(
+    run: RunStatement, rules: KeepRules, name: str, keep: int, *, is_upload: bool, in_full: bool = False
+) -> list[tuple[str, int]]:
+    """As `surplus`. A script may give the same tag to every upload, so there a tag holds only its newest version."""
     last = min(edge_of_name(run, name, keep), slowest_reader(run, rules, name)[0])
-    query = (
-        "SELECT name, version FROM files f "
-        f"WHERE name = :name AND version <= :last AND NOT {_is_held(every_tag=not is_upload)} ORDER BY version"
-    )
-    _trim(run, run(query, {"name": name, "last": last, "named": _named_versions(run, rules, name)}).fetchall())
+    is_held = _is_held(every_tag=not is_upload, by_readers=not in_full)
+    query = f"SELECT name, version FROM files f WHERE name = :name AND version <= :last AND NOT {is_held} ORDER BY 2"
+    return list(run(query, {"name": name, "last": last, "named": _named_versions(run, rules, name)}).fetchall())
+
+
+def trim_name(run: RunStatement, name: str, keep: int, *, is_upload: bool) -> None:
+    """Also notes the `keep`, so that a change of the definition can be checked against it. 0 keeps all."""
+    run("DELETE FROM name_keeps WHERE name = ?", (name,))
+    if keep:
+        run("INSERT INTO name_keeps VALUES (?,?,?)", (name, keep, is_upload))
+        _trim(run, surplus_of_name(run, keep_rules.stored(run) or keep_rules.NONE, name, keep, is_upload=is_upload))
 
 
 # -- withdrawn versions ------------------------------------------------------------------------------------------------

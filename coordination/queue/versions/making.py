@@ -146,8 +146,9 @@ def _replaces_old_version(run: RunStatement, offer: Offer) -> bool:
 
 
 def definition_of(job: StoredSpec) -> int | None:
-    """The version of the definition that has submitted a job. It is 0 for a node's own file."""
-    return job.get(DEFINITION_VERSION, 0) if job.get(RECURRING) else None
+    """The version of the definition under which a recurring job got its files. It is 0 for a node's own file. A job
+    that has waited through a deploy may have read what the new code made, so it does not speak for the old."""
+    return job.get("started_under", job.get(DEFINITION_VERSION, 0)) if job.get(RECURRING) else None
 
 
 # -- a job that finishes -----------------------------------------------------------------------------------------------
@@ -251,7 +252,7 @@ def put(run: RunStatement, files: FileTable, command: c.PutFiles, now_ms: int) -
         return Refused(409, f"{command.job} cannot publish {name}: {problem}", field="publish")
     except Withheld:
         return {"name": name, "version": 0, "created": False}
-    if command.keep:
+    if command.keep or not command.job:
         keeping.trim_name(run, name, command.keep, is_upload=not command.job)
     return made
 

@@ -6,6 +6,7 @@ cannot outrun it. `descent` stops the jobs that it may not cancel from publishin
 
 A withdrawn version moves to a table of its own, which no input, trigger or `keep` reads. Rolling back to such a version
 moves the cuts that took it just far enough to leave it. That restores its ancestors, and whatever else only they took.
+Undoing such a restoration cuts the restored line off again.
 """
 
 # ruff: noqa: S608 - the statements are built from constants
@@ -20,21 +21,19 @@ from typing import Annotated, NamedTuple, TypeVar
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
-from coordination.jobs.provenance import DEFINITION_VERSION
-from coordination.jobs.series import JobSeries
+from coordination.jobs.series import MARK, JobSeries
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
-from coordination.queue.tables.access import AccessReads
-from coordination.queue.tables.definition import DEFINITION, NAME
 from coordination.queue.tables.files import FileTable, Version
 from coordination.queue.versions import descent, gaps, keep_rules, series
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.descent import Cut
 from coordination.queue.versions.keep_rules import KeepRules
+from coordination.queue.versions.keeping import PIN
 from coordination.responses import says
 from coordination.wording import few
 
@@ -44,9 +43,9 @@ MOST_LISTED_JOBS = 1_000
 _COLUMNS = ", ".join(Version._fields)
 _ANCESTORS = "coalesce((SELECT ancestors FROM version_facts a WHERE a.name = f.name AND a.version = f.version), '{}')"
 _BEYOND = (
-    f"SELECT name, version, {_ANCESTORS} FROM files f WHERE name = ?1 AND version > ?2 UNION "
-    "SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
-    "WHERE ancestors ->> ?3 > ?2"
+    f"SELECT name, version, {_ANCESTORS} FROM files f WHERE name = :name AND version > :last AND version <= :highest "
+    "UNION SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
+    "WHERE ancestors ->> :path > :last AND ancestors ->> :path <= :highest AND name <> :name"
 )
 _CHILDREN = "SELECT name, version FROM version_facts CROSS JOIN files USING (name, version) WHERE ancestors ->> ? = ?"
 _SPEC = "CAST(j.spec AS TEXT)"
@@ -54,11 +53,14 @@ _UNFINISHED_JOBS = (
     f"SELECT j.seq, j.id, j.grp, coalesce({_SPEC} ->> 'user', ''), coalesce({_SPEC} ->> 'recurring', 0) FROM jobs j "
     "WHERE j.state IN ('waiting', 'pending', 'claimed', 'running')"
 )
-_IS_BEYOND = "EXISTS (SELECT 1 FROM job_descent d WHERE d.seq = j.seq AND d.ancestors ->> ? > ?)"
-_PUBLISHES = (
+_IS_BEYOND = "(SELECT ancestors ->> ? FROM job_descent d WHERE d.seq = j.seq) BETWEEN ? AND ?"
+# The table ``streaks`` has the digest of each kind that is in force.
+_PUBLISHES_WITH_OLD_CODE = (
     "j.seq IN (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '') "
-    f"AND {_SPEC} ->> 'publish' = ? AND coalesce({_SPEC} ->> '{DEFINITION_VERSION}', 0) = ?"
+    f"AND {_SPEC} ->> 'publish' IN (SELECT value FROM json_each(?)) AND {_SPEC} ->> '$.{MARK}.definition' <> "
+    "coalesce((SELECT digest FROM streaks WHERE type = 'kind' AND name = j.kind), '')"
 )
+_PINNED = f"SELECT version FROM version_holds WHERE name = ? AND tag = '{PIN}' AND version BETWEEN ? AND ? ORDER BY 1"
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
 ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
 
@@ -79,6 +81,7 @@ class RollBackPlan(TypedDict):
     version: int
     withdrawn: list[str]
     restored: Annotated[list[str], says("versions that an earlier roll-back had withdrawn")]
+    emptied: Annotated[list[str], says("names that have no version left until a job or a user adds one")]
     cancelled: Annotated[list[str], says("ids of the first thousand jobs that it cancels")]
     cancelled_count: int
     rewound: list[Rewind]
@@ -108,14 +111,18 @@ class RollBack:
         name, version = command.name, command.version
         self._check_target()
         self._target = descent.of_versions(run, name, [(version, version)])
-        self._cut = Cut(0, name, version)
-        beyond = run(_BEYOND, (name, version, _path(name))).fetchall()
-        self._beyond = {(of, number): json.loads(ancestors) for of, number, ancestors in beyond}
-        self._moved_cuts, self._restored = self._restoration()
+        self._opened = self._cuts_to_open()
+        self._cuts = [Cut(0, name, version), *self._cuts_to_repeat()]
+        self._beyond = {
+            (of, number): json.loads(ancestors)
+            for cut in self._cuts
+            for of, number, ancestors in run(_BEYOND, cut._asdict() | {"path": _path(cut.name)}).fetchall()
+        }
+        self._restored = self._restoration() if self._opened else {}
         self._may_change = {of: self._refusal(of) is None for of, _ in (*self._beyond, *self._restored)}
         self._withdrawn = sorted(found for found in self._beyond if self._may_change[found[0]])
         self._restored = {found: cut for found, cut in self._restored.items() if self._may_change[found[0]]}
-        self._check_emptied()
+        self._emptied = self._emptied_names()
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
         self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
@@ -138,53 +145,63 @@ class RollBack:
         query = "SELECT version FROM files WHERE name = ? AND version > ? AND version <= ? ORDER BY version"
         return [version for (version,) in self._run(query, (name, after, last)).fetchall()]
 
-    def _restoration(self) -> tuple[list[Cut], dict[VersionId, int]]:
-        """The cuts as they must be to leave the target, and the versions that none of them takes any more, each with
-        the cut that had withdrawn it."""
-        target = self._target
-        cuts = [
-            cut._replace(last=max(cut.last, target.highest.get(cut.name, 0)))
-            for cut in descent.cuts_after(self._run, target.known_cuts)
-        ]
-        restored = {}
-        query = f"SELECT name, version, cut, {_ANCESTORS} FROM withdrawn_versions f WHERE cut > ? ORDER BY 1, 2"
-        for name, version, n, ancestors in self._run(query, (target.known_cuts,)).fetchall():
-            highest = json.loads(ancestors) | {name: version}
-            if not any(cut.takes(highest) for cut in (self._cut, *(cut for cut in cuts if cut.n >= n))):
-                restored[name, version] = n
-        return cuts, restored
+    def _cuts_to_open(self) -> list[Cut]:
+        """The parts of cuts that must go to leave a withdrawn target and its ancestors."""
+        highest, opened = self._target.highest, []
+        for cut in descent.cuts_after(self._run, self._target.known_cuts):
+            if highest.get(cut.name, 0) > cut.last:
+                opened.append(cut._replace(highest=min(highest[cut.name], cut.highest)))
+                if refused := self._refusal(cut.name):
+                    problem = f"it descends from the withdrawn {cut.name}@{highest[cut.name]}"
+                    raise Refused(403, f"{problem}, and {refused}", field="version")
+        return opened
 
-    def _check_emptied(self) -> None:
+    def _cuts_to_repeat(self) -> Iterator[Cut]:
+        """If the target was withdrawn by a restoration, this undoes it, and so takes back the line that it restored."""
+        for opened in self._opened:
+            ((ranges,),) = self._run("SELECT reopened FROM cuts WHERE n = ?", (opened.n,)).fetchall()
+            cuts = (Cut(0, *range_of_name) for range_of_name in json.loads(ranges))
+            yield from (cut for cut in cuts if not cut.takes(self._target.highest) and not self._refusal(cut.name))
+
+    def _restoration(self) -> dict[VersionId, int]:
+        """The withdrawn versions that no cut takes any more, each with the cut that had withdrawn it."""
+        moved = {cut.n: cut.highest for cut in self._opened}
+        cuts = [cut._replace(last=moved.get(cut.n, cut.last)) for cut in descent.cuts_after(self._run, 0)]
+        restored = {}
+        query = f"SELECT name, version, cut, {_ANCESTORS} FROM withdrawn_versions f ORDER BY 1, 2"
+        for name, version, n, ancestors in self._run(query, ()).fetchall():
+            highest = json.loads(ancestors) | {name: version}
+            if not any(cut.takes(highest) for cut in (*self._cuts, *cuts[n - 1 :])):
+                restored[name, version] = n
+        return restored
+
+    def _emptied_names(self) -> list[str]:
+        restored = _by_name(self._restored)
         lost = _by_name(self._withdrawn)
-        emptied = [
-            name
-            for name in self._rules.continued
-            if name in lost and name not in _by_name(self._restored) and self._numbers(name) == lost[name]
-        ]
-        if emptied and not self._command.may_empty:
-            problem = f"that would withdraw every version of {few(emptied)}, from which a trainer continues"
+        emptied = [name for name in lost if name not in restored and self._numbers(name) == lost[name]]
+        if (continued := [name for name in emptied if name in self._rules.continued]) and not self._command.may_empty:
+            problem = f"that would withdraw every version of {few(continued)}, from which a trainer continues"
             raise Refused(409, f"{problem}; {ALLOW_EMPTY}", field="version")
+        return emptied
 
     def _readers(self) -> list[Reader]:
-        """The newest first, so that none is cancelled merely as the dependent of another. An iteration of a loop is
-        repeated as a whole, so all its jobs go with one."""
-        values = (_path(self._cut.name), self._cut.last)
-        found = {Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {_IS_BEYOND}", values).fetchall()}
-        found.update(self._arrays(_IS_BEYOND, values), self._outdated_publishers())
+        """The newest first, so that none is cancelled merely as the dependent of another. They include the populator's
+        jobs that would publish a withdrawn name with replaced code, which may be the code that spoiled it. An iteration
+        of a loop is repeated as a whole, so all its jobs go with one."""
+        names = (json.dumps(list(_by_name(self._withdrawn))),)
+        found = {*self._jobs(_PUBLISHES_WITH_OLD_CODE, names)}
+        for cut in self._cuts:
+            found.update(self._jobs_and_arrays(_IS_BEYOND, (_path(cut.name), cut.last + 1, cut.highest)))
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
-            of_group = [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND j.grp = ?", (group,)).fetchall()]
-            found.update(job for job in (*of_group, *self._arrays("grp = ?", (group,))) if job.is_recurring)
+            found.update(job for job in self._jobs_and_arrays("grp = ?", (group,)) if job.is_recurring)
         arrays = {job.id for job in found}
         return sorted((job for job in found if job.id.rpartition(".")[0] not in arrays), reverse=True)
 
-    def _outdated_publishers(self) -> list[Reader]:
-        """Jobs that still run the reverted code which made the withdrawn versions. They would publish more of those."""
-        in_force = json.loads(AccessReads(self._run).body(DEFINITION, NAME) or "{}").get("version", 0)
-        query = "SELECT definition FROM version_facts WHERE name = ? AND version = ? AND definition <> ?"
-        made = {(found[0], row[0]) for found in self._withdrawn for row in self._run(query, (*found, in_force))}
-        return [Reader(*row) for values in made for row in self._run(f"{_UNFINISHED_JOBS} AND {_PUBLISHES}", values)]
+    def _jobs(self, condition: str, values: Sequence[object]) -> list[Reader]:
+        return [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {condition}", values).fetchall()]
 
-    def _arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
+    def _jobs_and_arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
+        yield from self._jobs(condition, values)
         query = f"SELECT seq, id, grp, template FROM arrays j WHERE finished_ms IS NULL AND {condition}"
         for seq, id, group, template in self._run(query, values).fetchall():
             spec = specs.of_template(template)
@@ -195,13 +212,14 @@ class RollBack:
     def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
         """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
         to the last version that its surviving publications have read."""
-        losing = {self._series_of(found, "lineage") for found in self._withdrawn}
+        losing = _grouped((self._series_of(found, "lineage"), found) for found in self._withdrawn)
         regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
         for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
             if (key in losing or key in regained) and _reads_new(self._rules, kind, name):
                 published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
                 surviving = {*published, *regained.get(key, ())}.difference(self._withdrawn)
-                last = max((self._last_read(found, name) for found in surviving), default=0)
+                ends = (last for found in surviving for _, last in self._read_by(found, name))
+                last = max(ends, default=0) if surviving else self._last_unaffected(losing[key], name)
                 if (last < used and key in losing) or (last > used and key in regained):
                     yield (kind, name, key), last
 
@@ -209,10 +227,18 @@ class RollBack:
         rows = self._run(f"SELECT series FROM {table} WHERE name = ? AND version = ?", version).fetchall()
         return str(rows[0][0]) if rows else ""
 
-    def _last_read(self, version: VersionId, name: str) -> int:
+    def _last_unaffected(self, withdrawn: Sequence[VersionId], name: str) -> int:
+        """For a series whose other publications `keep` has deleted. It need not repeat the work from before the target,
+        unless it is a trainer, which has lost all that it learned."""
+        if name != self._command.name or any(found[0] in self._beyond[found] for found in withdrawn):
+            return 0
+        starts = (first - 1 for found in withdrawn for first, _ in self._read_by(found, name))
+        return min([self._command.version, *starts])
+
+    def _read_by(self, version: VersionId, name: str) -> list[choices.Range]:
         made = lineage.of_version(self._run, *version)
         texts = (read["versions"] for read in (made["made_from"] if made else ()) if read.get("name") == name)
-        return max((last for text in texts for _, last in choices.ranges_of(text)), default=0)
+        return [versions for text in texts for versions in choices.ranges_of(text)]
 
     def _rewinds(self) -> Iterator[Rewind]:
         """A reader misses what `keep` has deleted, and restored versions that it passed while they were away."""
@@ -253,6 +279,7 @@ class RollBack:
             "version": self._command.version,
             "withdrawn": _in_words(self._withdrawn),
             "restored": _in_words(self._restored),
+            "emptied": self._emptied,
             "cancelled": [job.id for job in self.cancelled[:MOST_LISTED_JOBS]],
             "cancelled_count": len(self.cancelled),
             "rewound": list(self._rewinds()),
@@ -265,9 +292,11 @@ class RollBack:
         """The caller cancels the jobs."""
         run = self._run
         positions = dict(run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
-        n = descent.add_cut(run, self._cut.name, self._cut.last, positions)
-        for cut in self._moved_cuts:
-            run("UPDATE cuts SET last = ? WHERE n = ?", (cut.last, cut.n))
+        n, *_ = [descent.add_cut(run, cut) for cut in self._cuts]
+        reopened = json.dumps([cut[1:] for cut in self._opened])
+        run("UPDATE cuts SET positions = ?, reopened = ? WHERE n = ?", (json.dumps(positions), reopened, n))
+        for cut in self._opened:
+            run("UPDATE cuts SET last = ? WHERE n = ?", (cut.highest, cut.n))
         for found in self._withdrawn:
             _withdraw(run, found, self._series_of(found, "lineage"), n, now_ms)
         for found in self._restored:
@@ -313,16 +342,19 @@ def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Ref
     newest = files.newest(name).version
     has_earlier = bool(run("SELECT 1 FROM files WHERE name = ? AND version < ? LIMIT 1", (name, version)).fetchall())
     is_live = bool(run("SELECT 1 FROM files WHERE name = ? AND version = ?", (name, version)).fetchall())
-    if command.by_hand and newest and not files.refusal(name, command.user, only_own=command.only_own):
+    if command.by_hand and not files.refusal(name, command.user, only_own=command.only_own):
+        for (pinned,) in run(_PINNED, (name, version, version or series.NO_LIMIT)).fetchall():
+            remedy = f"to remove the pin: p2pctl files keep {name}@{pinned} --undo"
+            return Refused(409, f"{name}@{pinned} is pinned; {remedy}", field="name")
         is_oldest_of_several = not has_earlier and version < newest
         if is_live and not (command.alone or is_oldest_of_several) and (refused := _about_descendants(run, command)):
             return refused
-        empties = version in (0, newest) and not has_earlier
+        empties = newest > 0 and version in (0, newest) and not has_earlier
         if empties and not command.may_empty and name in (keep_rules.stored(run) or keep_rules.NONE).continued:
             return Refused(409, f"that would empty {name}, from which a trainer continues; {ALLOW_EMPTY}", field="name")
     dropped = files.drop(command)
     if command.by_hand and not isinstance(dropped, Refused) and version == newest > 0 and not command.alone:
-        descent.add_cut(run, name, files.newest(name).version, {})
+        descent.add_cut(run, Cut(0, name, version - 1))
     return dropped
 
 

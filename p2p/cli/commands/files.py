@@ -341,6 +341,7 @@ def _about_roll_back(plan: JsonObject) -> Iterator[str]:
     lists = {
         "withdrawn": ", ".join(plan["withdrawn"]),
         "restored": ", ".join(plan["restored"]),
+        "left without a version": few(plan["emptied"]),
         "cancelled": few(plan["cancelled"]) if plan["cancelled_count"] == len(plan["cancelled"]) else cancelled,
         "went into the withdrawn versions, and stay": ", ".join(plan["surviving_sources"]),
         "descendants that stay, because they belong to others": ", ".join(plan["versions_of_others"]),
@@ -377,7 +378,17 @@ def _mark(call: Invocation, name: str, changes: JsonObject) -> CommandResult:
     (found,) = _one_version(client, name)["versions"]
     which = f"{found['name']}@{found['version']}"
     response = client.post_state(f"/files/{quote(which)}/tags", changes)
-    return CommandResult(response, [f"{which}: {_marks(response['version'])}"])
+    lines = [f"{which}: {_marks(response['version'])}"]
+    for tag in changes.get("add", ()):
+        (newest,) = (
+            _one_version(client, f"{found['name']}@{tag}")["versions"] if "withdrawn_at" not in found else [found]
+        )
+        if newest["version"] > found["version"]:
+            remedy = f"p2pctl files tag {found['name']}@{newest['version']} {tag} --undo"
+            lines.append(
+                f"{found['name']}@{tag} still means the newer version {newest['version']}, until you run {remedy}"
+            )
+    return CommandResult(response, lines)
 
 
 def checked_tags(tags: list[str]) -> list[str]:

@@ -34,6 +34,7 @@ TABLES = (
     "cuts",
     "withdrawn_versions",
     "keep_rules",
+    "name_keeps",
     "trimmed_names",
     "missed_versions",
     "lineage",

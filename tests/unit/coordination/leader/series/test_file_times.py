@@ -103,8 +103,7 @@ async def test_times_change_no_cache_key(fleet):
 
 async def test_reused_step_publishes_the_times_of_its_outputs(fleet):
     step = {"command": ["train"], "cache": True, "working_dir": "a" * 64, "publish": "data"}
-    complete(fleet, (await fleet.submit(**step))["id"], 1, IN_TREE)
-    fleet.drop("data")
+    complete(fleet, (await fleet.submit(**step | {"publish": "other"}))["id"], 1, IN_TREE)
     reading = {"command": ["read"], "depends_on": ["#0"], "inputs": {"in": "data"}}
     response = await fleet.dispatcher.submitter.submit([step, reading], batch=True, key="", digest="")
     assert (await bound(fleet, response["ids"][1]))["inputs"]["in"]["times"] == IN_TREE

@@ -82,6 +82,13 @@ async def test_unchanged_upload_adds_its_tags_and_removes_none(fleet):
     assert fleet.reader.files.find("net", 1).tags == "promoted stable"
 
 
+@pytest.mark.parametrize("version", [0, 1])
+async def test_pinned_version_cannot_be_dropped(fleet, version):
+    fleet.put("uploads", 1, 2)
+    mark(fleet, 1, add=(PIN,))
+    assert "uploads@1 is pinned" in fleet.apply(c.DropFiles(fleet.clock.now, "uploads", version, by_hand=True)).detail
+
+
 async def test_only_the_owner_marks_a_version(fleet):
     fleet.put("uploads", 1, user="ann")
     assert [mark(fleet, n, add=(PIN,), user="bob", only_own=True).status for n in (1, 2)] == [403, 404]
@@ -93,6 +100,29 @@ async def test_last_version_of_each_stored_definition_stays_with_its_job(fleet):
         *_, maker = await play(fleet, f"first {number}", f"last {number}")
     assert fleet.versions("uploads") == list(range(6, 25, 2))
     assert len(fleet.ids("play", "completed")) == 10 and fleet.reader.job(maker)
+
+
+async def test_job_that_waits_through_a_deploy_does_not_replace_the_last_version_of_its_definition(fleet):
+    train = "  train: {command: [x], inputs: uploads@latest, publish: net, keep: 1, populate: {after: {uploads: 1}}}\n"
+    await fleet.define(playing(9, "./good", train))
+    await play(fleet, "a")
+    fleet.run(await fleet.next("train"), "good")
+    await play(fleet, "b")
+    await fleet.define(playing(9, "./bad", train), replace=True)
+    await play(fleet, "bad games")
+    fleet.run(await fleet.next("train"), "bad")
+    await fleet.populate()
+    assert fleet.versions("net") == [1, 2]
+
+
+async def test_reader_that_holds_uploads_cannot_be_removed_unasked(fleet):
+    await fleet.elect(INFERENCE)
+    await by_upload(fleet, *"abcd")
+    with pytest.raises(Refused, match="would delete 2 versions of uploads"):
+        await fleet.define("kinds: {}")
+    await fleet.elect()  # its file lacks the reader
+    await by_upload(fleet, "e")
+    assert len(fleet.versions("uploads")) == 5 and "would delete" in (await fleet.problems())[0]
 
 
 async def test_series_that_has_its_keep_goes_on_at_the_limit_of_versions(fleet, monkeypatch):

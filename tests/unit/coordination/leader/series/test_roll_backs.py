@@ -135,7 +135,9 @@ async def test_revert_names_the_roll_back_which_also_stops_the_reverted_code(fle
     assert fleet.roll_back("games", 1)["cancelled"] == [running]
     fleet.run(await fleet.next("play"), "e")
     fleet.start(await fleet.next("play"))
-    assert fleet.roll_back("games", 1)["cancelled"] == []  # that job is of the definition in force
+    await fleet.define((text % "good").replace("{play", "{other: {command: [x]}, play"))
+    await fleet.populate()
+    assert fleet.roll_back("games", 1)["cancelled"] == []  # that job's code is still in force
 
 
 async def test_batches_that_keep_has_deleted_are_reported(fleet):
@@ -144,6 +146,14 @@ async def test_batches_that_keep_has_deleted_are_reported(fleet):
     fleet.put("batches", "fourth", keep=2)
     assert fleet.roll_back("net", 1)["rewound"][0]["missing"] == "2"
     assert "batches@new lacks batches@2" in fleet.run(await fleet.next("train"), "net")["warnings"][0]
+
+
+async def test_reader_whose_earlier_publications_keep_has_deleted_does_not_repeat_them(fleet):
+    await fleet.define((TRAINER % 2).replace(", previous: net@latest", ""))
+    await train(fleet, 5)
+    await fleet.populate()
+    plan = fleet.roll_back("batches", 3)
+    assert (plan["emptied"], plan["rewound"][0]["used"]) == (["net"], 3)
 
 
 async def test_running_reader_does_not_skip_what_was_rewound(fleet):
@@ -188,6 +198,36 @@ async def test_restoring_a_version_restores_its_ancestors_and_no_other_branch(fl
         await make(fleet, "best", "net")
         fleet.roll_back("net", last)
     assert fleet.roll_back("best", 2)["restored"] == ["best@2", "net@2+4"]
+
+
+async def test_mistaken_restoration_is_undone_too(fleet):
+    fleet.put("net", "good", "bad")
+    await make(fleet, "best", "net")
+    fleet.roll_back("net", 1)
+    await make(fleet, "net", "net")
+    fleet.roll_back("net", 2)
+    await make(fleet, "games", "best")
+    reader = await fleet.job(inputs=["games"])
+    plan = fleet.roll_back("net", 3)
+    assert (plan["withdrawn"], plan["restored"]) == (["best@1", "games@1", "net@2"], ["net@3"])
+    assert plan["cancelled"] == [reader]
+    assert fleet.roll_back("net", 2)["restored"] == ["best@1", "games@1", "net@2"]
+
+
+async def test_version_that_two_roll_backs_took_returns_when_both_are_undone(fleet):
+    for name in ("net", "data"):
+        fleet.put(name, 1, 2)
+    await make(fleet, "report", "net", "data")
+    plans = [fleet.roll_back(name, version) for version in (1, 2) for name in ("net", "data")]
+    assert [plan["restored"] for plan in plans[2:]] == [["net@2"], ["data@2", "report@1"]]
+
+
+async def test_member_cannot_restore_what_descends_from_the_withdrawn_version_of_another(fleet):
+    fleet.put("net", "good", "bad")
+    fleet.put("mine", "first", user="ann")
+    await make(fleet, "mine", "net")
+    fleet.roll_back("net", 1)
+    assert "descends from the withdrawn net@2" in fleet.roll_back("mine", 2, user="ann", only_own=True).detail
 
 
 async def test_restored_versions_that_a_reader_has_passed_are_reported(fleet):

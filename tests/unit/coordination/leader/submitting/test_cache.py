@@ -253,7 +253,7 @@ async def test_step_runs_again_after_its_dependency_was_retried(leader: Leader) 
 
 
 @pytest.mark.parametrize("is_dropped", [False, True])
-async def test_reused_step_adds_no_version_and_its_dependents_get_its_outputs(leader: Leader, is_dropped: bool) -> None:
+async def test_reused_step_adds_no_version_and_its_dependents_get_its_own(leader: Leader, is_dropped: bool) -> None:
     steps = [{"publish": "model"}, {"depends_on": ["#0"], "inputs": ["model"]}]
     train, _ = await leader.ran(*steps)
     leader.put("model")
@@ -261,7 +261,11 @@ async def test_reused_step_adds_no_version_and_its_dependents_get_its_outputs(le
         leader.apply(c.DropFiles(leader.clock.now, "model", 1))
     before, again = leader.versions("model"), await leader.send(*steps)
     assert (again["cached"], leader.versions("model")) == ([True, True], before)
-    assert "adds no version, although its model@1 is" in again["warnings"][0]
+    assert "adds no version, although its version of model is" in again["warnings"][0]
+    if is_dropped:
+        with pytest.raises(Refused, match=f"gone or withdrawn; to make a new one: p2pctl rerun {train}"):
+            await leader.send(steps[0], steps[1] | {"command": ["other"]})
+        return
     _, use = (await leader.send(steps[0], steps[1] | {"command": ["other"]}))["ids"]
     record = await leader.settled(use)
     assert (record["state"], record["inputs"]["model"]["root"]) == ("pending", root_of(train))
