@@ -274,9 +274,11 @@ class DefinitionApplier:
         present = self._dispatcher.kinds
         digests = [{(name, of_kind(side, name)) for name in side.by_name} for side in (present, kinds)]
         changed = {name for name, _ in digests[0] ^ digests[1]}
-        return await self._dispatcher.ask(
+        made = await self._dispatcher.ask(
             lambda reader: list(islice(reader.series.made_since(changed, version), MOST_NAMES))
         )
+        advice = "roll back only the name whose program was bad, because that also withdraws what came from it"
+        return [*made, advice] if len(made) > 1 else made
 
     async def _check(self, kinds: Kinds, *, rejects_mistakes: bool = False) -> checks.Requirements:
         dispatcher = self._dispatcher

@@ -65,7 +65,7 @@ def check(facts: RecurringWorkFacts) -> list[Finding]:
         *_overdue(facts),
         *_of_loops(facts),
         *_unstarted(facts),
-        *((VERSIONS_MISSED.about(kind), f"in a job of kind {kind}, {gap}") for kind, gap in facts.gaps),
+        *((VERSIONS_MISSED.about(kind), f"in a job of kind {kind} in the last day, {gap}") for kind, gap in facts.gaps),
     ):
         causes[name].append(cause)
     found = [alert_finding(name, _listed(texts)) for name, texts in causes.items()]

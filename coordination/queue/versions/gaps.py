@@ -41,7 +41,7 @@ def missed_by(run: RunStatement, given: Input, now_ms: int, used: int | None) ->
 def in_words(given: Input) -> str:
     name, window = given["name"], f"{given['name']}@{given['choice']}"
     if given["choice"] == choices.NEW:
-        return f"{window} lacks {name}@{given['missed']}, which `keep` deleted before this kind had used them"
+        return f"{window} lacks {name}@{given['missed']}, which `keep` has deleted"
     return f"{window} is cut short, because `keep` has deleted versions of that period, up to {name}@{given['missed']}"
 
 
