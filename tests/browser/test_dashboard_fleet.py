@@ -127,7 +127,8 @@ def test_graph_shows_progress_and_causes_with_names_as_text(watch: Watch, fleet:
 
 
 def test_charts_mark_promotions_roll_backs_and_deploys(watch: Watch, fleet: NodeProcess) -> None:
-    assert fleet.request("DELETE", "/files/loops/main@1", {})[0] == 200
+    assert fleet.request("DELETE", "/files/loops/main@1?allow_empty=1", {})[0] == 200
+    assert fleet.request("POST", "/files/best/rollback", {"version": 1})[0] == 200
     assert fleet.request("POST", "/alerts", {"name": "fire", "message": MARKUP, "severity": "critical"})[0] == 200
     page = watch(fleet, "#/fleet").page
     charts = page.get_by_role("figure")
@@ -135,7 +136,8 @@ def test_charts_mark_promotions_roll_backs_and_deploys(watch: Watch, fleet: Node
         [f"loops/main{RATING}latest 120", "bestwin_rate of candidates, which need at least 0.55latest 0.625"]
     )
     expect(page.get_by_role("region", name="Incidents", exact=True)).to_contain_text(f"so farfire {MARKUP}")
-    for chart, events in zip(charts.all(), (["roll-back: loops/main@1"], ["promotion: best@1"]), strict=True):
+    marks = ["roll-back: loops/main@1 dropped"], ["promotion: best@1", "roll-back: best returned to version 1"]
+    for chart, events in zip(charts.all(), marks, strict=True):
         chart.get_by_text("As a table").click()
         for event in (*events, "deploy: definition 1"):
             expect(chart.get_by_role("table")).to_contain_text(event)

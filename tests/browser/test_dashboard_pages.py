@@ -256,11 +256,24 @@ def test_versions_of_a_name_have_pages(tab: Watched, node: NodeProcess) -> None:
     page = tab.go("#/files/many%2Fx")
     expect(page.get_by_role("rowheader")).to_have_count(100)
     page.get_by_role("link", name="Older versions").click()
-    expect(page.get_by_role("rowheader")).to_have_text(["1"])
+    expect(page.get_by_role("rowheader")).to_have_text(["1"], use_inner_text=True)
     expect(page.get_by_role("link", name="Older versions")).to_be_hidden()
     page.get_by_role("link", name="Newest").click()
     expect(page.get_by_role("rowheader")).to_have_count(100)
     node.request("DELETE", "/files/many/x")
+
+
+def test_page_of_a_name_marks_pinned_versions_and_mentions_withdrawn_ones(tab: Watched, node: NodeProcess) -> None:
+    jobs = [node.submit(command=["sh", "-c", f"printf {digit} > $P2P_OUTPUT_DIR/f"]) for digit in (0, 1)]
+    roots = [node.wait_for(job, "completed")["outputs"][0]["root"] for job in jobs]
+    for root in roots * 2:
+        node.request("POST", "/files", {"name": "held", "root": root, "size": 1, "files": 1})
+    assert node.request("POST", "/files/held@1/tags", {"pinned": True})[0] == 200
+    assert node.request("POST", "/files/held/rollback", {"version": 2})[0] == 200
+    page = tab.go("#/files/held")
+    expect(page.get_by_role("rowheader")).to_have_text(["2", "1 pinned"], use_inner_text=True)
+    expect(page.get_by_text("A roll-back has withdrawn held@3-4.")).to_be_visible()
+    node.request("DELETE", "/files/held")
 
 
 def test_output_files_are_listed_and_downloaded(tab: Watched, node: NodeProcess) -> None:

@@ -19,6 +19,7 @@ export function mount(root, { id, query }) {
   const filter = h("input", { type: "search", placeholder: "name, kind, tag…", "aria-label": "Filter the files", "data-search": true, autocomplete: "off", hidden: true, oninput: () => draw() });
   const rows = table(id ? `Versions of ${id}` : "Files by name", [[id ? "Version" : "Name", null], ["Size", "n"], ["Files", "n extra"], ["Kind, tags", "extra"], ["On", null], ["When", "n extra"]]);
   const show = list(rows.body, (file) => `${file.name}@${file.version}`, () => row(id));
+  const withdrawn = h("p", { hidden: true });
   const here = `#/files/${encodeURIComponent(id ?? "")}`;
   const first = h("a", { href: here, hidden: true }, "Newest");
   const older = h("a", { class: "push", hidden: true }, "Older versions");
@@ -29,7 +30,7 @@ export function mount(root, { id, query }) {
     id ? h("p", { class: "crumbs" }, h("a", { href: "#/files" }, "Files"), " / ", id) : null,
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, id ?? "Files"), told, h("span", { class: "push" }), filter),
     trouble,
-    h("section", { class: "card", "aria-label": "Files" }, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${shell([id])} downloads it.` : "p2pctl files put FOLDER NAME uploads files under a name that jobs can use as an input.")),
+    h("section", { class: "card", "aria-label": "Files" }, withdrawn, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${shell([id])} downloads it.` : "p2pctl files put FOLDER NAME uploads files under a name that jobs can use as an input.")),
     id ? h("nav", { class: "row", "aria-label": "Pages of versions" }, first, older) : null,
   ]);
   say(told, "Asking…");
@@ -43,6 +44,8 @@ export function mount(root, { id, query }) {
     show(wanted);
     rows.node.hidden = !known.length;
     filter.hidden = Boolean(id) || !known.length;
+    withdrawn.hidden = !body?.withdrawn;
+    say(withdrawn, body?.withdrawn ? `A roll-back has withdrawn ${id}@${body.withdrawn}. For a day, p2pctl files rollback to one of these versions restores it.` : "");
     first.hidden = !cursor;
     older.hidden = !body?.cursor;
     older.setAttribute("href", `${here}?cursor=${body?.cursor}`);
@@ -60,13 +63,15 @@ export function mount(root, { id, query }) {
 function row(id) {
   const name = id ? h("span") : h("a");
   const version = h("span", { class: "dim" });
+  const pin = h("span", { class: "pill", title: "It is never deleted automatically." }, "pinned");
   const cells = ["n", "n extra", "extra", null, "n extra"].map((kind) => h("td", { class: kind }));
   return {
-    node: h("tr", {}, h("th", { scope: "row" }, name, version), cells),
+    node: h("tr", {}, h("th", { scope: "row" }, name, version, pin), cells),
     update(file) {
       say(name, id ? String(file.version) : file.name);
       if (!id) name.setAttribute("href", `#/files/${encodeURIComponent(file.name)}`);
-      say(version, id ? "" : ` @${file.version}`);
+      say(version, id ? " " : ` @${file.version} `);
+      pin.hidden = !file.pinned;
       [bytes(file.size), count(file.files), [file.kind, ...file.tags].join(", "), where(file.nodes), ago(file.created_at, now())].forEach((text, i) => say(cells[i], text));
       cells[3].classList.toggle("trouble", !file.nodes.length);
       cells[4].title = exact(file.created_at);

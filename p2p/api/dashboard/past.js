@@ -58,7 +58,7 @@ export function pastOf(history, steps) {
     const by = (user) => (user ? ` by ${user}` : "");
     const marks = [
       ...[...near].filter((name) => promoted.has(name)).flatMap(promotionsOf),
-      ...history.drops.filter(({ name }) => near.has(name)).map(({ at, name, version, user }) => ({ type: "roll-back", at, text: `${name}${version ? `@${version}` : ""} dropped${by(user)}` })),
+      ...history.drops.filter((drop) => namesOf(drop).some((name) => near.has(name))).map((drop) => ({ type: "roll-back", at: drop.at, text: `${aboutDrop(drop)}${by(drop.user)}` })),
       ...history.definitions.map(({ at, version, reverted_to, user }) => ({ type: reverted_to ? "roll-back" : "deploy", at, text: `${version ? `definition ${reverted_to ?? version}` : "the nodes' files"}${reverted_to ? " restored" : ""}${by(user)}` })),
     ];
     return marks.sort((a, b) => a.at - b.at);
@@ -86,6 +86,15 @@ export function pastOf(history, steps) {
       return { number, condition, points: pointsOf({ ...step, variants: [variant] }, number), marks: marksOf(variant), threshold: bounds?.min ?? bounds?.max };
     },
   };
+}
+
+/** An entry with `withdrawn` is a roll-back. It also changes the names whose versions descend from those of its own. */
+function namesOf({ name, withdrawn = [] }) {
+  return [name, ...withdrawn.map((versions) => versions.split("@")[0])];
+}
+
+function aboutDrop({ name, version, withdrawn }) {
+  return withdrawn ? `${name} returned to version ${version}` : `${name}${version ? `@${version}` : ""} dropped`;
 }
 
 function sum(numbers) {
