@@ -234,7 +234,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/versions/keeping.py",
         "roots.update(root for (root,) in run(_TIMES, version))",
         "pass",
-        "tests/unit/coordination/leader/series/test_keep.py::test_times_of_a_version_are_freed_with_it_if_it_outlasts_its_job",
+        "tests/unit/coordination/leader/series/test_keep.py::test_times_of_a_version_are_freed_with_it",
     ),
     "an applied archive loses what git ignores": Fault(
         "d606026f",
@@ -252,9 +252,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a completion under an earlier definition ends a pause": Fault(
         "068ca26b",
-        "coordination/queue/versions/failures.py",
-        "return _Count() if last.seq < job.seq else None",
-        "return _Count(failures, failed_ms)",
+        "coordination/queue/tables/streaks.py",
+        "elif job.seq >= self._defined_seq.get(job.kind, 0):",
+        "elif True:",
         "tests/unit/coordination/leader/series/test_resuming.py::test_completion_under_an_earlier_definition_does_not_end_a_pause",
     ),
     "a schedule is skipped for ever without an alert": Fault(
@@ -281,16 +281,16 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job that runs again keeps its first verdict": Fault(
         "ad125589",
-        "coordination/queue/publishing.py",
+        "coordination/queue/versions/making.py",
         "WAS_STALE: was_stale or None}",
         "**({WAS_STALE: True} if was_stale else {})}",
         "tests/unit/coordination/leader/series/test_triggers.py::test_completed_job_that_runs_again_is_judged_anew",
     ),
     "a loop deletes a state that @new has not used": Fault(
         "18dab05a",
-        "coordination/queue/tables/files.py",
-        "command.keep, command.spares_from)",
-        "command.keep, 0)",
+        "coordination/queue/versions/keeping.py",
+        "min(edge_of_name(run, name, keep), slowest_reader(run, rules, name)[0])",
+        "edge_of_name(run, name, keep)",
         "tests/unit/coordination/leader/series/test_keep.py::test_state_of_a_loop_stays_until_a_reader_of_new_versions_has_used_it",
     ),
     "@new skips versions after vary gets another param": Fault(
@@ -522,9 +522,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a fixed kind stays paused": Fault(
         "569780bc",
-        "coordination/leader/auto_submit/standing.py",
-        "0 if is_outdated else row.failures",
-        "row.failures",
+        "coordination/queue/tables/streaks.py",
+        "skips = skips + failures, failures = 0",
+        "skips = skips",
         "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_failing_kind_pauses_until_another_definition_is_applied",
     ),
     "a trial publishes the fleet's model": Fault(
@@ -1587,8 +1587,8 @@ FAULTS: dict[str, Fault] = {
     "a finished training job fails because of a NaN in its result": Fault(
         "badc694",
         "p2p/worker/reports/small_files.py",
-        "json.loads(raw, parse_constant=finite, parse_float=finite)",
-        "json.loads(raw)",
+        "raw, parse_constant=finite, parse_float=finite,",
+        "raw,",
         "tests/unit/p2p/worker/attempt/test_allocations.py::test_a_jobs_file_is_read_as_json",
     ),
     "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
@@ -2608,6 +2608,77 @@ FAULTS: dict[str, Fault] = {
         "signs = dict.fromkeys(self._stage_of, Sign.IN_STAGE)",
         "signs = {}",
         "tests/unit/p2p/worker/snapshots/test_earlier_work.py::test_file_that_was_half_written_at_an_interruption_must_be_continued",
+    ),
+    # Versions
+    "a gate judges an early metric instead of the result": Fault(
+        "3f51d1a8f",
+        "coordination/jobs/values/publish_if.py",
+        "given = _final_values(metrics) if written is None else written",
+        "given = _final_values(metrics) | (written or {})",
+        "tests/unit/coordination/leader/series/test_gates.py::test_early_metric_does_not_replace_a_result",
+    ),
+    "a percentage passes a gate for a fraction": Fault(
+        "3f51d1a8f",
+        "coordination/jobs/values/publish_if.py",
+        "if max(numbers) > HIGHEST_RATE and",
+        "if False and",
+        "tests/unit/coordination/leader/series/test_gates.py::test_percentage_is_not_compared_with_a_fraction",
+    ),
+    "equal results of different jobs become one version": Fault(
+        "d39459778",
+        "coordination/queue/versions/making.py",
+        " and (maker is None or _brings_nothing_new(run, maker, newest))",
+        "",
+        "tests/unit/coordination/leader/series/test_publication.py::test_equal_outputs_of_different_jobs_are_different_versions",
+    ),
+    "a slow training replaces a newer model": Fault(
+        "d39459778",
+        "coordination/queue/versions/stale_starts.py",
+        ' or "was_newest" in given',
+        "",
+        "tests/unit/coordination/leader/series/test_publication.py::test_slow_job_replaces_a_newer_version_only_if_it_named_its_own_by_number",
+    ),
+    "a bad deploy pushes out every good model": Fault(
+        "d39459778",
+        "coordination/queue/versions/keeping.py",
+        "[*rules.numbers.get(name, ()), *last]",
+        "[*rules.numbers.get(name, ())]",
+        "tests/unit/coordination/leader/series/test_holds.py::test_last_version_of_each_stored_definition_stays_with_its_job",
+    ),
+    "a smaller keep deletes versions unasked": Fault(
+        "d39459778",
+        "coordination/leader/definitions/applying.py",
+        "if losses.kinds and not may_delete:",
+        "if False:",
+        "tests/unit/coordination/leader/series/test_holds.py::test_smaller_keep_is_rejected_unless_the_request_allows_its_deletions",
+    ),
+    "a revert lowers keep": Fault(
+        "d39459778",
+        "coordination/leader/definitions/applying.py",
+        "return kinds.with_keeps(raised), [",
+        "return kinds, [",
+        "tests/unit/coordination/leader/series/test_holds.py::test_revert_never_lowers_keep_also_under_a_new_leader",
+    ),
+    "a roll-back misses descendants of deleted versions": Fault(
+        "d39459778",
+        "coordination/queue/versions/descent.py",
+        "(*run(_OF_VERSIONS, (name, first, last)).fetchall(), (name, last))",
+        "[(name, last)]",
+        "tests/unit/coordination/leader/series/test_roll_backs.py::test_roll_back_reaches_descendants_through_versions_that_are_gone",
+    ),
+    "a reader of a withdrawn version publishes": Fault(
+        "d39459778",
+        "coordination/queue/versions/stale_starts.py",
+        "if cut := descent.first_cut(run, ancestors):",
+        "if cut := None:",
+        "tests/unit/coordination/leader/series/test_roll_backs.py::test_readers_are_cancelled_and_publish_nothing_if_they_are_retried",
+    ),
+    "a member's roll-back withdraws the versions of others": Fault(
+        "d39459778",
+        "coordination/queue/versions/rolling_back.py",
+        "{of: self._refusal(of) is None for",
+        "{of: True for",
+        "tests/unit/coordination/leader/series/test_roll_backs.py::test_member_changes_only_own_names_and_jobs_and_learns_of_the_others",
     ),
 }
 
