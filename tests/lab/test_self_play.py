@@ -131,7 +131,7 @@ def test_error_of_jobs_that_fail_everywhere_is_named_and_no_node_is_cordoned(ope
         operator.edit(program, "weights.json", "wieghts.json")
     operator.type("apply")
     operator.wait_for_alert("kind_failing:evaluation", "FileNotFoundError", "wieghts.json")
-    operator.wait_for_alert("populator_stalled", "main", "wieghts.json")
+    operator.wait_for_alert("loop_failing:main", "wieghts.json")
 
 
 def test_stopped_populator_is_named(operator):
@@ -149,14 +149,11 @@ def test_wrong_configuration_is_named(operator):
     file.write_text(original)
 
     operator.edit("jobs.yaml", f"{EVALUATE}\n    inputs: [model]", f"{EVALUATE}\n    inputs: [modle]")
-    operator.type("apply")
-    operator.wait_for_alert("populator_stalled", "evaluation", "modle")
+    assert "nothing publishes 'modle'" in operator.type("apply || true")
 
     too_large = "inputs: [model]\n    requires: {gpus: 8}"
     operator.edit("jobs.yaml", "inputs: [modle]", too_large)
     operator.type("apply")
     operator.wait_for_alert("fits_nowhere", "needs 8 GPUs")
     operator.edit("jobs.yaml", too_large, "inputs: [model]")
-    operator.type("apply")
-    (pending,) = operator.get("/jobs?kind=evaluation&state=pending")["jobs"]
-    operator.post(f"/jobs/{pending['id']}/cancel")
+    operator.type("apply")  # replaces the job that fits nowhere

@@ -85,7 +85,7 @@ class Described:
         for known, template in self.operations:
             pattern = re.sub(r"\\\{\w+\\\}", "[^/]+", re.escape(template))
             if "/files/" in template or template.startswith("/download/"):
-                pattern = pattern.removesuffix("[^/]+") + ".+"
+                pattern = ".+".join(pattern.rsplit("[^/]+", 1))
             if known == method and re.fullmatch(pattern, path):
                 fitting.append(template)
         assert fitting, f"{method} {path} is not described"

@@ -35,8 +35,15 @@ def one_core_flags(folder: Path) -> list[str]:
 
 def versions(node: NodeProcess, name: str) -> list[int]:
     """The numbers of the versions that the name has now, the oldest first. Empty while the cluster has no leader."""
-    status, response = node.request("GET", f"/files/{name}")
-    return sorted(version["version"] for version in response["versions"]) if status == 200 else []
+    numbers, query = [], ""
+    while True:
+        status, page = node.request("GET", f"/files/{name}{query}")
+        if status != 200:
+            return []
+        numbers += [version["version"] for version in page["versions"]]
+        if page["cursor"] is None:
+            return sorted(numbers)
+        query = f"?cursor={page['cursor']}"
 
 
 def download(node: NodeProcess, name: str, folder: Path) -> Path:

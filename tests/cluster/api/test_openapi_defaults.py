@@ -16,6 +16,7 @@ NAMES = {"nodes": "n1", "secrets": "KEY"}  # path parameters, by the path's firs
 BODIES: dict[str, list[dict[str, Any]]] = {
     "/jobs": [JOB, {"jobs": [JOB]}],
     "/files": [{"name": "data", "root": "ab" * 32, "size": 1, "files": 1}],
+    "/files/{name}/rollback": [{"version": 1}],
     "/retention/keep": [{"ids": ["none"]}],
     "/retention/fetched": [{"ids": ["none"]}],
     "/delete-job-files": [{"ids": ["none"]}],

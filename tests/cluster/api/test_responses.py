@@ -194,6 +194,9 @@ def test_job_outputs_and_named_files(api: Described) -> None:
     api.ask("POST", "/files", {**body, "root": "ab" * 32}, status=409)
     assert api.ask("GET", "/files?prefix=data")["files"][0]["nodes"] == ["n1"]
     assert api.ask("GET", "/files/data/x@1")["versions"][0]["root"] == left["root"]
+    assert api.ask("POST", "/files/data/x@1/tags", {"add": ["good"], "pinned": True})["version"]["pinned"]
+    assert api.ask("POST", "/files/data/x/rollback", {"version": 1})["withdrawn"] == []
+    api.ask("POST", "/files/data/x/rollback", {"version": 2}, status=404)
     api.ask("GET", "/download/data/x")
     api.ask("GET", "/download/data/x@1", status=206, headers={"Range": "bytes=1-2"})
     assert [row["name"] for row in api.ask("GET", "/summary", headers={"Accept": "application/json"})["names"]]

@@ -82,7 +82,7 @@ def test_command_and_archive_change_the_code_of_new_jobs_alike(worker, project):
     assert "(in force)" in newest and "  ~ kinds.play.params.games: 1 -> 2\n  ~ file ../game/play" in newest
     version = first.partition(",")[0]
     assert apply(worker, project, "--show", "--version", version).out == TEXT
-    assert apply(worker, project, "--revert", version).out.endswith("is in force; replaced 0 waiting jobs\n")
+    assert apply(worker, project, "--revert", version).out.endswith("is in force\n")
     assert play(worker) == "first 1\n"
     assert "no version 99 among the last 10" in apply(worker, project, "--revert", "99").err
 

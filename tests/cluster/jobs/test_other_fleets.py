@@ -86,7 +86,7 @@ def test_nightly_training_replaces_the_model_only_if_it_is_better(cluster, run, 
     assert json.loads((tmp_path / "model/model.json").read_text()) == 20
     newest, first = run("files", "show", "forecast").out.splitlines()[1:]
     assert newest.endswith("sales@1-4, forecast@1") and first.endswith("sales@1-2")
-    assert "these were made from it, and stay: forecast@2" in run("files", "drop", "sales@4").out
+    assert "these were made from it, and stay: forecast@2" in run("files", "drop", "sales@4", "--alone").out
 
 
 def test_each_upload_is_labelled_once_although_the_leader_changes(cluster, run, apply, jobs, tmp_path):

@@ -27,10 +27,10 @@ async def test_listing_waits_briefly_for_the_reports_of_new_files(monkeypatch, a
     monkeypatch.setattr(outputs, "time", SimpleNamespace(time=lambda: NOW))
     monkeypatch.setattr(outputs, "asyncio", SimpleNamespace(sleep=AsyncMock()))
     node = Mock()
-    node.dispatcher.ask = AsyncMock(return_value={})
+    node.dispatcher.ask = AsyncMock(return_value=({}, {}, set()))  # no owner, lineage or pin
     node.files.settings.copies = 2
     node.files.others.return_value = others
     node.files.leader.holders = AsyncMock(side_effect=[{"root": nodes} for nodes in reports])
     version = NameVersion("model", 1, "root", 1, 1, "model", "", 0, (NOW - age_seconds) * 1000)
-    (row,) = await names._shown(node, [version])
+    (row,) = await names.shown(node, [version])
     assert row["nodes"] == listed

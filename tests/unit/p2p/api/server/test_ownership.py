@@ -12,6 +12,7 @@ from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.queue import commands as c
 from p2p.access.users import Users
 from p2p.api.routes.files import names as files
+from p2p.api.routes.files import version_changes
 from p2p.api.server.bodies import SMALL_BYTES
 from tests.unit.p2p.api.team import Team, team  # noqa: F401
 
@@ -164,7 +165,7 @@ async def test_named_files_belong_to_whoever_stored_the_first_version(team: Team
         return {}
 
     monkeypatch.setattr(files, "_check_there", AsyncMock())
-    monkeypatch.setattr(files, "free_trees", free_nothing)
+    monkeypatch.setattr(version_changes, "free_trees", free_nothing)
 
     async def put(who: str, digit: str, name: str = "data") -> int:
         return (await team.ask(who, "POST", "/files", {"name": name, "root": digit * 64, "size": 1, "files": 1})).status
