@@ -127,7 +127,7 @@ def test_no_job_of_a_healthy_fleet_has_a_warning(node, apply):
 @pytest.mark.campaign("variants")
 def test_losses_are_shown_with_advice_that_jobs_yaml_accepts(node, apply):
     apply(LOSSES)
-    assert codes(first(node, "misspelled")) == ["output_absent"]
+    assert "did not write a declared output: 'gmes'" in first(node, "misspelled", "failed")["error"]
     assert codes(first(node, "in-place")) == ["files_not_kept"]
     assert first(node, "too-slow", "failed")["next_step"] == "run it again with a longer `timeout_seconds`"
 
