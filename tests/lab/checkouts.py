@@ -13,6 +13,7 @@ from tests.lab.machine import Machine
 from tests.support.repository import GIT, ROOT
 
 PROGRAMS = Path(__file__).with_name("self_play_programs")
+AS_IN_GUIDE = "--cacert ca.pem -H @header"  # the guide's first commands write both files
 
 
 def clone(machine: Machine, folder: str) -> None:
@@ -48,11 +49,11 @@ class Operator:
     def get(self, path: str, host: str = "box-1") -> Any:
         """Return a node's response. Waits while it cannot respond, as during an election."""
         retries = "--retry 100 --retry-delay 1 --retry-connrefused"
-        return json.loads(self.type(f"curl -fsS {retries} -H @header '{host}:{PORT}{path}'"))
+        return json.loads(self.type(f"curl -fsS {retries} {AS_IN_GUIDE} 'https://{host}:{PORT}{path}'"))
 
     def post(self, path: str, host: str = "box-1", **body: Any) -> Any:
         data = f"-H 'Content-Type: application/json' -d '{json.dumps(body)}'"
-        return json.loads(self.type(f"curl -sS --fail-with-body -H @header {data} '{host}:{PORT}{path}'"))
+        return json.loads(self.type(f"curl -sS --fail-with-body {AS_IN_GUIDE} {data} 'https://{host}:{PORT}{path}'"))
 
     def leader(self) -> str:
         return eventually(lambda: self.get("/status?brief=1")["leader_id"])

@@ -196,9 +196,7 @@ def _shared_models(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
             if len(variants) > 1 and (continues or published in models) and not competes:
                 differing = sorted(key for key in params if any(other[key] != params[key] for other, _ in variants))
                 problem = f"its variants differ in {' and '.join(differing)}, but overwrite each other's {published!r}"
-                remedy = (
-                    f"put {{{differing[0]}}} into that name, or to pair the values, give each pair a kind of its own"
-                )
+                remedy = f"put {{{differing[0]}}} into that name, or give each wanted combination a kind of its own"
                 yield Mistake(("kinds", name), "publish", f"{problem}; `vary` makes every combination, so {remedy}")
 
 

@@ -369,7 +369,9 @@ def _about_descendants(run: RunStatement, command: c.DropFiles) -> Refused | Non
         return None
     ((earlier,),) = run("SELECT max(version) FROM files WHERE name = ? AND version < ?", (name, version)).fetchall()
     remedy = (
-        f"p2pctl files rollback {name}@{earlier} withdraws them too" if earlier else "rollback needs an earlier one"
+        f"p2pctl files rollback {name}@{earlier} withdraws all descendants"
+        if earlier
+        else "rollback needs an earlier one"
     )
     alone = "to drop only this version, add --alone, or alone=1 to the query"
     return Refused(409, f"{few(found)} came from {name}@{version}; {remedy}; {alone}", field="version")

@@ -343,14 +343,18 @@ def _about_roll_back(plan: JsonObject) -> Iterator[str]:
         "restored": ", ".join(plan["restored"]),
         "left without a version": few(plan["emptied"]),
         "cancelled": few(plan["cancelled"]) if plan["cancelled_count"] == len(plan["cancelled"]) else cancelled,
-        "went into the withdrawn versions, and stay": ", ".join(plan["surviving_sources"]),
+        "sources of the withdrawn versions, which stay": ", ".join(plan["surviving_sources"]),
         "descendants that stay, because they belong to others": ", ".join(plan["versions_of_others"]),
         "jobs of others, which keep running but publish nothing": few(plan["jobs_of_others"]),
     }
     yield from (f"{label}: {items}" for label, items in lists.items() if items)
     for reader in plan["rewound"]:
         missing = f", but will not get {reader['name']}@{reader['missing']}" if reader["missing"] else ""
-        start = f"after {reader['name']}@{reader['used']}" if reader["used"] else f"from the oldest of {reader['name']}"
+        start = (
+            f"after {reader['name']}@{reader['used']}"
+            if reader["used"]
+            else f"from the oldest version of {reader['name']}"
+        )
         yield f"{reader['series']} continues {start}{missing}"
 
 
