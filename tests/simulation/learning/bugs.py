@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
-from itertools import count
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from coordination.jobs.series import JobSeries
-from coordination.leader import keeper
+from coordination.jobs.values import publish_if
+from coordination.leader import keeper, wanted_rules
 from coordination.leader.auto_submit import population
+from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.queue import pruning
-from coordination.queue.tables import lineage
 from coordination.queue.tables.files import FileTable
-from coordination.queue.versions import choosing, keeping, series, stale_starts
+from coordination.queue.versions import choosing, descent, gaps, keeping, series, stale_starts
+from coordination.queue.versions.rolling_back import RollBack
 from coordination.queue.versions.tracking import Tracking
+from coordination.reads.keep_changes import Losses
+from coordination.reads.series import SeriesReads
 
 
 class Bug(NamedTuple):
@@ -50,9 +52,33 @@ def ignores_newer_versions(*args, real=stale_starts.why_stale):
     return "" if "the newest is now" in why else why
 
 
-def ignores_other_dropped_inputs(run, kind, job, newest, real=stale_starts.why_stale):
-    own = {path: given for path, given in job.get("inputs", {}).items() if given["name"] == job["publish"]}
-    return real(run, kind, job | {"inputs": own}, newest)
+def falls_back_to_metrics(thresholds, result, metrics, real=publish_if.unmet):
+    try:
+        return real(thresholds, result, metrics)
+    except publish_if.LacksNumber:
+        return real(thresholds, None, metrics)
+
+
+def needs_more_than_threshold(thresholds, result, metrics, real=publish_if.unmet):
+    return real({name: {"min": bounds["min"] + 0.01} for name, bounds in thresholds.items()}, result, metrics)
+
+
+def ignores_cuts(*args, real=stale_starts.why_stale):
+    with patch.object(descent, "first_cut", lambda *_: None):
+        return real(*args)
+
+
+def inherits_only_parents(run, name, ranges, real=descent.of_versions):
+    found = real(run, name, ranges)
+    return found._replace(highest={of: last for of, last in found.highest.items() if of == name})
+
+
+def forgets_definitions(kinds, history, real=wanted_rules.of_definition):
+    return real(kinds, history)._replace(definitions=())
+
+
+def sees_no_losses(*_):
+    return Losses()
 
 
 def forgets_unfinished_jobs(self, run, real=Tracking.__init__):
@@ -64,11 +90,6 @@ def delays_without_end(state, rule, force, real=population.wait_of):
     return real(replace(state, since_failed=0.0), rule, force)
 
 
-def records_no_inputs(run, name, version, job, real=lineage.add):
-    real(run, name, version, job)
-    run("UPDATE lineage SET made_from = '[]' WHERE name = ? AND version = ?", (name, version))
-
-
 def trims_only_jobs(*args, real=keeping.surplus):
     return real(*args)._replace(versions=[])
 
@@ -77,30 +98,44 @@ def holds_no_producer(*args, real=keeper._plan):
     return real(*args)._replace(held=[])
 
 
-_keys = count()
-
 BUGS = {
+    # Promotions:
+    "falls_back_to_metrics": Bug(publish_if, "unmet", falls_back_to_metrics, "^loser promoted"),
+    "accepts_percentages": Bug(publish_if, "_is_rate", lambda _: False, "^loser promoted"),
+    "needs_more_than_threshold": Bug(publish_if, "unmet", needs_more_than_threshold, "^winner lost"),
+    "ignores_newer_versions": Bug(stale_starts, "why_stale", ignores_newer_versions, "^generation replaced"),
+    "reuses_numbers": Bug(FileTable, "next_number", lambda self, name: self.newest(name).version + 1, "^number"),
+    # Batches:
     "skips_a_new_version": Bug(choosing, "select", skips_a_new_version, "^skipped"),
-    "repeats_a_used_version": Bug(choosing, "select", repeats_a_used_version, "^given twice"),
+    "repeats_a_used_version": Bug(choosing, "select", repeats_a_used_version, "^used twice"),
     "chooses_again": Bug(choosing, "choose", chooses_again, "^inputs"),
-    "uses_trigger_when_stale": Bug(series, "note_completed", uses_trigger_when_stale, "^progress"),
-    "publishes_used_versions": Bug(series, "is_superseded", lambda *_: False, "^given twice", seed=2),
-    "ignores_newer_versions": Bug(stale_starts, "why_stale", ignores_newer_versions, "^generation repeated"),
-    "ignores_other_dropped_inputs": Bug(
-        stale_starts, "why_stale", ignores_other_dropped_inputs, "^roll-back undone", seed=2
+    "uses_trigger_when_stale": Bug(series, "note_completed", uses_trigger_when_stale, "^skipped|^deleted.*@new"),
+    "deletes_unread_batches": Bug(wanted_rules, "_readers_of_new", lambda _: {}, "^deleted: .* has not read it"),
+    "reports_no_gap": Bug(gaps, "deleted_after", lambda *_: [], "^missed in silence"),
+    # Retention:
+    "protects_no_reader": Bug(choosing, "_NOTE", "SELECT ?, ?, ?, ?, ?", "^deleted: .* reads it"),
+    "ignores_marks": Bug(keeping, "_IS_MARKED", "0", "^deleted: .* tagged or pinned"),
+    "ignores_pinned_jobs": Bug(keeping, "_JOB_IS_PINNED", "0", "^deleted: .* its job is pinned"),
+    "ignores_named_versions": Bug(wanted_rules, "_with_numbers", lambda rules, _: rules, "^deleted: .* names it"),
+    "forgets_definitions": Bug(wanted_rules, "of_definition", forgets_definitions, "^deleted: .* a revert"),
+    "revert_lowers_keep": Bug(
+        DefinitionApplier, "_with_present_keeps", lambda _, kinds: (kinds, []), "^deleted: .* within `keep`"
     ),
-    "publishes_dropped_content": Bug(stale_starts, "dropped_version_with", lambda *_: 0, "^roll-back undone", seed=1),
-    "reuses_numbers": Bug(FileTable, "_last_dropped", lambda *_: 0, "^number"),
-    "records_no_inputs": Bug(lineage, "add", records_no_inputs, "^lineage"),
-    "has_no_unique_key": Bug(
-        JobSeries, "unique_key", property(lambda self: f"after:{self.kind}/{next(_keys)}"), "^two triggered jobs"
-    ),
-    "delays_without_end": Bug(population, "wait_of", delays_without_end, "^not submitted", seed=2),
-    "deletes_unused_versions": Bug(keeper, "_readers_of_new", lambda _: [], "^keep: .* has not used it"),
-    "protects_no_reader": Bug(choosing, "_NOTE", "SELECT ?, ?, ?, ?, ?", "^keep: .* reads it"),
+    "needs_no_permission": Bug(SeriesReads, "losses", sees_no_losses, "^deleted: .* not allowed"),
+    # Roll-backs:
+    "cancels_no_reader": Bug(RollBack, "_readers", lambda _: [], "^not cancelled"),
+    "ignores_cuts": Bug(stale_starts, "why_stale", ignores_cuts, "^roll-back undone"),
+    "inherits_only_parents": Bug(descent, "of_versions", inherits_only_parents, "^descendant survives"),
+    "ignores_from": Bug(descent, "of_jobs", lambda *_: [], "^descendant survives|^roll-back undone"),
+    "rewinds_no_reader": Bug(RollBack, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
+    "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^descendant survives"),
+    "restores_nothing": Bug(RollBack, "_restoration", lambda _: ([], {}), "^roll-back: "),
+    "empties_names": Bug(RollBack, "_check_emptied", lambda _: None, "^emptied"),
+    # Liveness and growth:
+    "delays_without_end": Bug(population, "wait_of", delays_without_end, "^stalled"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),
-    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held", seed=4),
-    "leaves_rows": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"needed_files"}), "^growth"),
+    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held"),
+    "leaves_rows": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"job_descent"}), "^growth"),
     "forgets_unfinished_jobs": Bug(Tracking, "__init__", forgets_unfinished_jobs, "^replica"),
 }
 

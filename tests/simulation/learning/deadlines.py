@@ -1,89 +1,74 @@
-"""The oracle's rules for what an undisturbed leader must do soon: submit due triggers, apply `keep`, hold producers."""
+"""The promise that versions and jobs do not pile up: an undisturbed leader applies `keep`, or holds their producer."""
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 
-from tests.simulation.learning.definitions import Series
-from tests.simulation.learning.keeping import Keeping
-from tests.simulation.learning.ledger import Job, Ledger
-from tests.simulation.learning.scenario import HOUR, TICK_SECONDS
+from coordination.errors import Refused
+from tests.simulation.learning.leaders import Leaders
+from tests.simulation.learning.ledger import WITHDRAWN, Job, Ledger, Version
+from tests.simulation.learning.oracle import Oracle
+from tests.simulation.learning.scenario import DAY, TICK_SECONDS
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 
 PATIENCE_SECONDS = 3 * TICK_SECONDS
-LONGEST_DELAY_SECONDS = HOUR  # after a failure
+SPARE_JOBS = 10  # of a series, such as those that a loop or a dependent still needs
 
 
 class Deadlines:
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        self._world, self._ledger = world, ledger
+    def __init__(self, world: World, leaders: Leaders, ledger: Ledger, oracle: Oracle) -> None:
+        self._world, self._leaders, self._ledger = world, leaders, ledger
+        self._retention, self._batches = oracle.retention, oracle.batches
         self._since: dict[tuple[str, object], float] = {}  # by rule and subject: since when it has applied
 
     async def run(self) -> None:
         while True:
             await asyncio.sleep(TICK_SECONDS)
+            with suppress(Refused):
+                if self._leaders.current().dispatcher.keeper.problem:  # the operator is asked to allow a deletion
+                    self._world.disturbed_at = self._world.now
             self._since = {key: self._since.get(key, self._world.now) for key in self._duties()}
             for rule, subject in self._since:
-                delay = LONGEST_DELAY_SECONDS if subject in self._ledger.failing else 0
-                if rule != "held" and self._waited(rule, subject) > PATIENCE_SECONDS + delay:
+                if rule == "not deleted" and self._waited(rule, subject) > PATIENCE_SECONDS:
                     raise Violation(rule, f"{subject}, for {self._waited(rule, subject):.0f} s")
 
     def on_submitted(self, job: Job) -> None:
-        if job.trigger:
-            self._since.pop(("not submitted", job.series), None)
-        if self._waited("held", (job.series, job.publish)) > PATIENCE_SECONDS and self._is_held(job):
-            raise Violation("not held", f"{job} was submitted, although a reader of @new is behind")
-
-    def on_progress(self, job: Job) -> None:
-        """A reader may catch up and fall behind again between two looks."""
-        if job.trigger:
-            self._since = {key: since for key, since in self._since.items() if key[0] != "held"}
-
-    def _is_held(self, job: Job) -> bool:
-        return (job.series, job.publish) in Keeping(self._ledger, self._ledger.definition).held()
+        for batch in self._backlog() if job.series and job.publish else ():
+            if (batch.series, batch.name) == (job.series, job.publish):
+                if self._waited("backlog", batch) > PATIENCE_SECONDS:
+                    raise Violation("not held", f"{job} was submitted, although {batch} is unread and beyond `keep`")
 
     def _waited(self, rule: str, subject: object) -> float:
         return self._world.now - max(self._since.get((rule, subject), self._world.now), self._world.disturbed_at)
 
+    def _backlog(self) -> list[Version]:
+        unread = self._retention.unread(self._ledger.definition)
+        return [batch for batch in self._retention.beyond_keep(self._ledger.definition) if batch in unread]
+
     def _duties(self) -> Iterator[tuple[str, object]]:
-        ledger = self._ledger
-        keeping = Keeping(ledger, ledger.definition)
-        held = keeping.held()
-        if held:
+        for batch in self._backlog():
             self._world.note("producer held")
-        yield from (("held", producer) for producer in held)
-        yield from (("not submitted", series) for series in self._due_series() if series not in dict(held))
-        # An unfinished job also protects other versions with the same content.
-        roots = {root for job in ledger.unfinished.values() for root in self._roots_of(job)}
-        for version in keeping.old_versions:
-            if version.root not in roots and not keeping.why_version_stays(version):
-                yield "not deleted", version
-        for job, is_certain in keeping.old_jobs.items():
-            if is_certain and not keeping.why_job_stays(job) and not self._may_be_in_newest_iteration(job):
-                yield "not deleted", job
+            yield "backlog", batch
+        yield from (("not deleted", version) for version in self._surplus() if not self._retention.hold_on(version))
+        ledger = self._ledger
+        makers = {version.job for version in ledger.stored.values()}
+        others = (job for job in ledger.recorded.values() if job.outcome and job not in makers)
+        for series, jobs in Counter(job.series for job in others if not ledger.is_pinned(job)).items():
+            kind = ledger.definition.kinds.get(series.kind) if series else None
+            if kind and jobs > 2 * kind.keep + SPARE_JOBS:
+                yield "not deleted", f"the jobs of {series}"
 
-    def _may_be_in_newest_iteration(self, job: Job) -> bool:
-        if not job.is_of_loop:
-            return False
-        ends = [other for other in self._ledger.jobs.values() if other.is_of_loop and other.kind == "summary"]
-        return len(ends) < 2 or job.seq > ends[-2].seq
-
-    def _roots_of(self, job: Job) -> Iterator[str]:
-        for path, job_input in job.inputs.items():
-            versions = self._ledger.versions[job_input.name]
-            if job_input.form != "new" and not job_input.form.startswith("last"):
-                yield from (
-                    job.roots[path]
-                    if job.roots
-                    else (versions[n].root for n in job_input.numbers or () if n in versions)
-                )
-
-    def _due_series(self) -> Iterator[Series]:
-        busy = [job.series for job in self._ledger.unfinished.values() if job.trigger]
-        for kind in self._ledger.definition.kinds.values():
-            for series in kind.all_series() if kind.after else ():
-                is_busy = any(other == series or other.has_other_axes(series) for other in busy)
-                if not is_busy and self._ledger.is_due(series, kind.trigger_of(series)):
-                    yield series
+    def _surplus(self) -> Iterator[Version]:
+        """A loop deletes its old states only when it stores a new one."""
+        definition, expired_ms = self._ledger.definition, self._world.loop.now_ms() - DAY * 1000
+        for version in self._retention.beyond_keep(definition):
+            readers = (series for series, name in definition.readers_of_new if name == version.name)
+            if all(self._batches.is_surely_used(series, version) for series in readers):
+                yield from () if version.name.startswith("loops/") else [version]
+        for version in self._ledger.stored.values():
+            if version.state == WITHDRAWN and version.withdrawn_ms < expired_ms:
+                yield version

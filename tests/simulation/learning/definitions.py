@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -14,6 +15,9 @@ FOLDER = "game"
 PARAMS = {"size": 9, "rate": 1}  # the defaults of every kind
 WIN_RATE = 0.55
 REVISION = "REVISION"  # the variable that tells the oracle under which definition a job was submitted
+KEEPERS = ("selfplay", "training", "gauntlet")  # the kinds of `Definition.keeps`
+NEW_NAMES = {"selfplay": "playing", "training": "learning", "indexer": "cataloguer"}
+LOOP_STATE = "loops/main"
 
 
 class Series(NamedTuple):
@@ -87,6 +91,9 @@ class Definition:
     attempts: int = 3
     indexer: str = ""  # what a reader of @new publishes: "index" (which it also reads), "report" or "nothing"
     removed: str = ""  # a kind
+    is_renamed: bool = False  # its kinds have their `NEW_NAMES`
+    has_aliases: bool = False  # each of those kinds also answers to its other name
+    baseline: str = ""  # a version that it names by its number
     revision: int = 0
 
     @cached_property
@@ -97,20 +104,24 @@ class Definition:
         games, net, best = "games-{size}", "net-{size}", "best-{size}"
         sizes, retries = {"size": list(self.sizes)}, {"max_attempts": self.attempts}
         readers = sizes | ({"rate": list(self.rates)} if self.rates else {})
+        trainers = sizes | ({"rate": [self.rates[0]]} if self.rates else {})  # two would overwrite each other's model
         shares = {"size": [self.sizes[0], *self.sizes]} if self.players else {}
         yield Kind("selfplay", {"best": best + self.best}, games, self.keeps[0], shares, self.players)
         inputs = {"games": f"{games}@{self.window}", "previous": f"{net}@latest"}
-        yield Kind("training", inputs, net, self.keeps[1], readers, after={games: self.after}, more=retries)
+        yield Kind("training", inputs, net, self.keeps[1], trainers, after={games: self.after}, more=retries)
         inputs, gate = {"candidate": f"{net}@latest", "best": f"{best}@latest"}, retries | {"publish_if": self.gate}
         yield Kind("gauntlet", inputs, best, self.keeps[2], sizes, after={net: 1}, more=gate)
         if self.indexer:
             name = None if self.indexer == "nothing" else self.indexer + "-{size}"
             inputs = {"games": f"{games}@new"} | ({"previous": f"{name}@latest"} if self.indexer == "index" else {})
-            yield Kind("indexer", inputs, name, 2, readers, after={games: 2}, more=retries)
+            vary = trainers if self.indexer == "index" else readers
+            yield Kind("indexer", inputs, name, 2, vary, after={games: 2}, more=retries)
         if self.has_loop or self.has_schedule:  # an array, which cannot publish
             yield Kind("rating", {"best": f"{best}@latest", "games": f"{games}@last2"}, None, 2)
         if self.has_loop:
             yield Kind("summary", {}, None, 2)
+        if self.baseline:
+            yield Kind("audit", {"model": self.baseline}, None, 2)
 
     @cached_property
     def readers_of_new(self) -> list[tuple[Series, str]]:
@@ -123,23 +134,48 @@ class Definition:
             for series in kind.all_series()
         ]
 
+    @cached_property
+    def continued(self) -> set[str]:
+        """The names of which a trainer or a loop reads the newest version in order to make the next."""
+        trainers = (kind for kind in self.kinds.values() if "previous" in kind.inputs)
+        names = {series.fill(kind.publish) for kind in trainers for series in kind.all_series()}
+        return names | ({LOOP_STATE} if self.has_loop and "selfplay" in self.kinds else set())
+
+    def name_of(self, kind: str) -> str:
+        return NEW_NAMES.get(kind, kind) if self.is_renamed else kind
+
+    def _as_yaml(self, kind: Kind) -> dict[str, Any]:
+        other = kind.name if self.is_renamed else NEW_NAMES.get(kind.name)
+        return kind.as_yaml(self.revision) | ({"aliases": [other]} if self.has_aliases and kind.name in NEW_NAMES else {})
+
     @property
     def text(self) -> str:
-        plays = [{"kind": "selfplay", "params": {"size": size}} for size in 2 * self.sizes]
+        plays = [{"kind": self.name_of("selfplay"), "params": {"size": size}} for size in 2 * self.sizes]
         plays = [*plays, {"kind": "rating", "array": "1-3%2"}] if "selfplay" in self.kinds else []
-        file = {"kinds": {name: kind.as_yaml(self.revision) for name, kind in self.kinds.items()}, "schedules": {}}
+        file = {"kinds": {self.name_of(name): self._as_yaml(kind) for name, kind in self.kinds.items()}, "schedules": {}}
         if self.has_loop and plays:
             last = {"kind": "summary", "depends_on": [f"#{number}:ended" for number in range(len(plays))]}
+            last["from"] = {"games": "#0", "ratings": f"#{len(plays) - 1}"}
             file["loops"] = {"main": {"jobs": [*plays, last]}}
         for number, job in enumerate(plays if self.has_schedule else ()):
             file["schedules"][f"play-{number}"] = {"cron": f"{10 * number} * * * *", "job": job}
         if self.has_nightly_training and "training" in self.kinds and self.window != "new":
-            file["schedules"]["train"] = {"cron": "0 */2 * * *", "job": {"kind": "training"}}
-        return f"# {self.revision}\n{json.dumps(file)}\n"
+            file["schedules"]["train"] = {"cron": "0 */2 * * *", "job": {"kind": self.name_of("training")}}
+        return json.dumps(file, indent=1)
 
 
 def revision_in(text: str) -> int:
-    return int(text.split()[1])
+    return int(re.search(rf"{REVISION}\W+(\d+)", text)[1])
+
+
+def first_name(kind: str) -> str:
+    return next((first for first, new in NEW_NAMES.items() if new == kind), kind)
+
+
+def series_in(key: str) -> Series:
+    """From its name in a response."""
+    params = tuple((name, int(value)) for name, value in re.findall(r"(\w+)=(\d+)", key))
+    return Series(first_name(re.match(r"\w+", key)[0]), params)
 
 
 _CHOICES: dict[str, list[Any]] = {
@@ -163,10 +199,12 @@ def drawn(rng: Random) -> Definition:
 
 
 def changed(definition: Definition, rng: Random) -> Definition:
-    """Changes some choices, and removes a kind or restores it. The product may reject the result."""
+    """Changes some choices, renames kinds, and removes or restores one. The product may reject the result."""
     changes = {name: rng.choice(_CHOICES[name]) for name in rng.sample(list(_CHOICES), 3)}
     removed = rng.choice(["selfplay", "training", "gauntlet", "indexer"]) if rng.random() < 0.2 else ""
     best = rng.choice(["", "@milestone"]) if rng.random() < 0.15 else "@latest"
+    renames = rng.random() < 0.15
+    changes |= {"is_renamed": definition.is_renamed != renames, "has_aliases": renames or rng.random() < 0.5}
     return _with_producer(replace(definition, **changes, removed=removed, best=best))
 
 

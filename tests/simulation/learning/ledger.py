@@ -1,13 +1,20 @@
-"""The oracle's own record of definitions, versions, jobs and the progress of triggers."""
+"""The oracle's own record of what has happened: definitions, jobs, and every version with its complete ancestry.
+
+It forgets nothing, so it also knows the ancestors that `keep` has deleted.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tests.simulation.learning.definitions import Definition, Series
+from tests.simulation.learning.scenario import TICK_SECONDS
+
+OVERLAP_SECONDS = TICK_SECONDS + 60  # a leader learns in its next iteration of a definition that was committed late
+LIVE, WITHDRAWN, TRIMMED, DROPPED = "live", "withdrawn", "trimmed", "dropped"
 
 
 @dataclass(eq=False)
@@ -17,8 +24,10 @@ class Version:
     root: str
     at_ms: int
     job: Job | None = None
-    tags: tuple[str, ...] = ()  # those given by hand
-    fed: set[Series] = field(default_factory=set)  # the readers of @new that have used it
+    state: str = LIVE
+    withdrawn_ms: int = 0
+    marks: set[str] = field(default_factory=set)  # a user's tags, and "" for a pin
+    ancestry: set[Version] = field(default_factory=set)  # itself, and all whose content has flowed into it
 
     def __repr__(self) -> str:
         return f"{self.name}@{self.number}"
@@ -30,75 +39,101 @@ class Version:
 
 class Input(NamedTuple):
     name: str
-    form: str  # empty for a plain name
-    numbers: tuple[int, ...] | None  # None until they are chosen
+    form: str  # empty for a plain name or a number
+    versions: tuple[Version, ...] | None  # None until they are chosen
+
+    @property
+    def is_window(self) -> bool:
+        return self.form == "new" or self.form.startswith("last")
 
 
 @dataclass(eq=False)
 class Job:
     id: str
-    seq: int
-    kind: str
+    kind: str  # its first name, if it was renamed
     inputs: dict[str, Input]
     publish: str | None
     publish_if: object
-    is_of_loop: bool
+    definition: int | None = None  # the version of the one that has submitted it
     series: Series | None = None  # None for a user's job
-    reader: Series | None = None  # the series whose unused versions its @new stands for
     trigger: Mapping[str, int] = field(default_factory=dict)
     outcome: str = ""  # empty while it is unfinished
-    finished: int = 0  # the index of the entry that has ended it
-    roots: dict[str, list[str]] | None = None  # by path, as its first attempt got them
-    # For the names of its trigger and of @new: the last version that was used, and the newest, when it first started.
-    saw: dict[str, tuple[int, int]] = field(default_factory=dict)
+    started: int = 0  # the index of the entry that has first claimed it
+    newest_at_start: Version | None = None  # of the name that it publishes
+    offered: dict[str, set[Version]] = field(default_factory=dict)  # by name of its trigger: the batches it stands for
+    has_missed: bool = False  # some batches were deleted before it could read them
+    ancestry: set[Version] = field(default_factory=set)  # what it has read, and the versions that its outputs became
 
     def __repr__(self) -> str:
         return f"{self.id} ({self.series or f'{self.kind}, of a user'})"
 
+    def inherit(self, versions: Iterable[Version]) -> None:
+        for version in sorted(versions, key=lambda version: -version.number):
+            if version not in self.ancestry:
+                self.ancestry |= version.ancestry
+
+    def read(self) -> list[Version]:
+        return [version for given in self.inputs.values() for version in given.versions or ()]
+
+    def predecessor(self, name: str) -> Input | None:
+        """The input from which it continues a name."""
+        return next((given for given in self.inputs.values() if given.name == name and not given.is_window), None)
+
+
+class Request(NamedTuple):
+    """An apply or a revert that the operator has sent."""
+
+    definition: Definition
+    may_delete: bool
+    is_revert: bool
+    endangered: set[Version]  # what it would have deleted when it was sent
+
 
 class Ledger:
     def __init__(self) -> None:
-        self.revisions: list[Definition] = []  # all that the operator has sent
+        self.revisions: list[Definition] = []  # all that the operator has written
+        self.requests: dict[int | str, Request] = {}  # by revision, or by the key of a revert
         self.definition = Definition()
+        self.applied: dict[int, Definition] = {}  # by version
         self.replaced: list[tuple[float, Definition]] = []  # the last few that were in force, and until when
-        self.versions: defaultdict[str, dict[int, Version]] = defaultdict(dict)  # those that exist, oldest first
-        self.highest: defaultdict[str, int] = defaultdict(int)
-        self.dropped: set[tuple[str, int]] = set()
-        self.dropped_roots: defaultdict[str, list[str]] = defaultdict(list)
-        self.jobs: dict[str, Job] = {}  # those with a record
+        self.history: defaultdict[str, dict[int, Version]] = defaultdict(dict)  # all versions, oldest first
+        self.stored: dict[tuple[str, int], Version] = {}  # those that are live or withdrawn
+        self.roll_backs: list[set[Version]] = []  # for each, the later versions of its name that it still rejects
+        self.rejected: set[Version] = set()  # by any of them
+        self.rolled_back = 0  # the index of the last roll-back's entry
+        self.taken_back: set[Version] = set()  # dropped as the newest of their names, and not alone
+        self.left_behind: set[Version] = set()  # those, and all others after the version that then was the newest
+        self.jobs: dict[str, Job] = {}
+        self.recorded: dict[str, Job] = {}  # those whose records exist
         self.unfinished: dict[str, Job] = {}
         self.pinned: set[str] = set()  # jobs and arrays
-        self.failing: set[Series] = set()  # those whose last result was a failure
-        self._used: defaultdict[str, dict[Series, int]] = defaultdict(dict)
+
+    def live(self, name: str) -> list[Version]:
+        """Oldest first."""
+        return [version for version in self.stored.values() if version.name == name and version.state == LIVE]
 
     def newest(self, name: str) -> Version | None:
-        return next(reversed(self.versions[name].values()), None)
+        return next(reversed(self.live(name)), None)
 
-    def newest_number(self, name: str) -> int:
-        return next(reversed(self.versions[name]), 0)
+    def highest(self, name: str) -> int:
+        return next(reversed(self.history[name]), 0)
 
-    def drop(self, name: str, number: int) -> None:
-        self.dropped.add((name, number))
-        self.dropped_roots[name].append(self.versions[name].pop(number).root)
+    def add(self, version: Version) -> None:
+        version.ancestry = {version, *(version.job.ancestry if version.job else ())}
+        self.history[version.name][version.number] = self.stored[version.name, version.number] = version
 
-    def last_used(self, series: Series, name: str) -> int:
-        """A kind that varies other params than before does not start again."""
-        related = (
-            last
-            for used_series, last in self._used[name].items()
-            if used_series == series or series.continues(used_series)
-        )
-        return max(related, default=0)
-
-    def use(self, series: Series, name: str, last: int) -> None:
-        self._used[name][series] = last
-
-    def unused(self, series: Series, name: str) -> list[int]:
-        last = self.last_used(series, name)
-        return [number for number in self.versions[name] if number > last]
-
-    def is_due(self, series: Series, trigger: Mapping[str, int]) -> bool:
-        return all(len(self.unused(series, name)) >= least for name, least in trigger.items())
+    def rejected_among(self, ancestry: set[Version]) -> Version | None:
+        return min(ancestry & self.rejected, key=repr, default=None)
 
     def is_pinned(self, job: Job) -> bool:
         return job.id in self.pinned or job.id.partition(".")[0] in self.pinned
+
+    def recent_definitions(self, now: float) -> list[Definition]:
+        """Those by which the leader may have decided."""
+        return [self.definition, *(old for until, old in self.replaced if now - until < OVERLAP_SECONDS)]
+
+
+def numbers_in(text: str) -> list[int]:
+    """Of a text such as ``3-7+9``."""
+    spans = (part.split("-") for part in text.split("+") if part)
+    return [number for span in spans for number in range(int(span[0]), int(span[-1]) + 1)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections import deque
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -36,7 +35,7 @@ class Machine:
     def __init__(self, world: World, leaders: Leaders, name: str) -> None:
         self._world, self._leaders, self.name = world, leaders, name
         self._attempts: dict[tuple[str, int], Attempt] = {}
-        self._loop_states: deque[str] = deque(maxlen=5)  # a loop continues only from a tree that a node has reported
+        self._trees: deque[str] = deque(maxlen=10)  # loops and cached steps use only trees that a node has reported
         self._back_at = 0.0
         self._is_first, self._has_lost_power = True, False
 
@@ -71,7 +70,7 @@ class Machine:
             await asyncio.sleep(seconds)
 
     def _report_files(self, leader: Dispatcher) -> None:
-        leader.files.report(FilesReport(self.name, "", 1, tuple(self._loop_states), whole=True))
+        leader.files.report(FilesReport(self.name, "", 1, tuple(self._trees), whole=True))
 
     async def _report_results(self, leader: Dispatcher) -> None:
         ended = {key: attempt.result for key, attempt in self._attempts.items() if attempt.ends_at <= self._world.now}
@@ -103,13 +102,14 @@ class Machine:
 
     def _start(self, job: dict[str, Any]) -> None:
         world = self._world
-        ok, root, result = programs.run(world, job)
+        ok, root, ending = programs.run(world, job)
         done = c.AttemptDone(
             job["id"],
             job["attempt"],
             self.name,
             ok,
-            result=None if result is None else json.dumps(result).encode(),
+            result=ending.result,
+            metrics=ending.metrics,
             error=None if ok else "it has crashed",
             exit_code=int(not ok),
             retryable=True,
@@ -117,8 +117,8 @@ class Machine:
             cause="exit",
             outputs=None if root is None else Outputs(root, 1, 1).packed(times=f"tree:{programs.root_of(world.now)}"),
         )
-        if root is not None and job["kind"] == "summary":
-            self._loop_states.append(root)
+        if root is not None and job["kind"] in ("summary", "command"):
+            self._trees.append(root)
         self._attempts[done.id, done.attempt] = Attempt(
             done.started_ms, world.now + programs.seconds_of(world, job), done
         )

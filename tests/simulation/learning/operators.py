@@ -11,21 +11,24 @@ from typing import Any
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.states import FINISHED
+from coordination.leader.definitions.applying import Revert
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN, UNPIN
 from coordination.reads.specs import body_of
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from tests.simulation.learning import definitions
-from tests.simulation.learning.definitions import FOLDER, Definition
+from tests.simulation.learning.definitions import FOLDER, LOOP_STATE, Definition
 from tests.simulation.learning.leaders import Leaders, Node
-from tests.simulation.learning.ledger import Job, Ledger
+from tests.simulation.learning.ledger import LIVE, WITHDRAWN, Job, Ledger, Request, Version
 from tests.simulation.learning.programs import DIVERGED, root_of
+from tests.simulation.learning.retention import Retention
 from tests.simulation.learning.scenario import DAY, HOUR
 from tests.simulation.learning.world import World
 
 ACTIONS = {
-    "roll_back": 5, "drop_version": 2, "drop_name": 1, "put": 2, "tag": 1, "pin": 1, "unpin": 1, "cancel": 2,
-    "retry": 4, "retry_completed": 2, "rerun": 2, "submit": 3, "populate": 2, "redefine": 3, "step_clock": 1, "tidy": 1,
+    "roll_back": 5, "roll_back_anything": 3, "undo": 3, "restore": 2, "repeat_roll_back": 1, "drop_version": 2,
+    "drop_name": 0.5, "put": 2, "mark": 3, "pin": 1, "unpin": 1, "cancel": 2, "retry": 4, "retry_completed": 2,
+    "rerun": 2, "submit": 3, "pipeline": 4, "populate": 2, "redefine": 4, "revert": 2, "step_clock": 1, "tidy": 1,
 }  # fmt: skip
 
 
@@ -36,9 +39,11 @@ class _NothingToChoose(Exception):
 class Operator:
     """Chooses its targets from the ledger, and sends the commands that the API's routes would send."""
 
-    def __init__(self, world: World, leaders: Leaders, ledger: Ledger) -> None:
+    def __init__(self, world: World, leaders: Leaders, ledger: Ledger, retention: Retention) -> None:
         self._world, self._rng, self._leaders, self._ledger = world, world.rng, leaders, ledger
+        self._retention = retention
         self._result_recorded = asyncio.Event()
+        self._roll_backs: list[tuple[Version, Version | None]] = []  # each target, and the newest version before
 
     def observe(self, command: c.Command, *_: object) -> None:
         if isinstance(command, c.Finish):
@@ -52,7 +57,7 @@ class Operator:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._result_recorded.wait(), HOUR / 4)
             (action,) = self._rng.choices(list(ACTIONS), list(ACTIONS.values()))
-            with suppress(_NothingToChoose, InvalidInput, *TRANSIENT_ERRORS):
+            with suppress(_NothingToChoose, InvalidInput, Refused, *TRANSIENT_ERRORS):
                 await getattr(self, action)(self._leaders.current())
                 self._world.note(action)
 
@@ -61,63 +66,89 @@ class Operator:
             raise _NothingToChoose
         return self._rng.choice(items)
 
+    def _version(self, *prefixes: str, state: str = LIVE) -> Version:
+        """Each name is equally likely."""
+        fitting = [one for one in self._ledger.stored.values() if one.state == state and one.name.startswith(prefixes)]
+        name = self._choose(dict.fromkeys(version.name for version in fitting))
+        return self._choose(version for version in fitting if version.name == name)
+
     def _name(self, *prefixes: str) -> str:
-        return self._choose(name for name, has in self._ledger.versions.items() if has and name.startswith(prefixes))
+        return self._version(*prefixes).name
+
+    def _sometimes(self, probability: float = 0.3) -> bool:
+        return self._rng.random() < probability
 
     def _job(self, fits: Callable[[Job], object]) -> Job:
         """Prefers the jobs of triggers."""
-        jobs = list(filter(fits, self._ledger.jobs.values()))
+        jobs = list(filter(fits, self._ledger.recorded.values()))
         triggered = [job for job in jobs if job.trigger]
         return self._choose(triggered if triggered and self._rng.random() < 0.7 else jobs)
 
     # -- versions ----------------------------------------------------------------------------------------------------
 
     async def roll_back(self, node: Node) -> None:
-        """Drops the newest version of a model, and those before it that have diverged."""
-        name = self._name("best", "net")
-        *older, newest = self._ledger.versions[name].values()
-        await self._drop(node, name, newest.number)
-        while older and older[-1].root.startswith(DIVERGED):
-            await self._drop(node, name, older.pop().number)
+        """To the last model before the newest that has not diverged."""
+        older = self._ledger.live(self._name("best", "net"))[:-1]
+        await self._roll_back(node, self._choose([good for good in older if not good.root.startswith(DIVERGED)][-1:]))
+
+    async def roll_back_anything(self, node: Node) -> None:
+        """This includes games, what pipelines have made, and the state of the loop."""
+        await self._roll_back(node, self._version(""))
+
+    async def undo(self, node: Node) -> None:
+        await self._roll_back(node, self._choose(before for _, before in self._roll_backs[-1:] if before))
+
+    async def restore(self, node: Node) -> None:
+        await self._roll_back(node, self._version("", state=WITHDRAWN))
+
+    async def repeat_roll_back(self, node: Node) -> None:
+        await self._roll_back(node, self._choose(self._roll_backs[-3:])[0])
+
+    async def _roll_back(self, node: Node, target: Version) -> None:
+        leader, before = node.dispatcher, self._ledger.newest(target.name)
+        await leader.keeper.settle()
+        await leader.propose(c.RollBack(leader.now_ms(), target.name, target.number, may_empty=self._sometimes()))
+        self._roll_backs.append((target, before))
+        for hook in leader.hooks.rolled_back:
+            hook()
 
     async def drop_version(self, node: Node) -> None:
-        name = self._name("")
-        await self._drop(node, name, self._choose(self._ledger.versions[name]))
+        version = self._version("", state=WITHDRAWN if self._sometimes(0.1) else LIVE)
+        await self._drop(node, version.name, version.number, alone=self._sometimes())
 
     async def drop_name(self, node: Node) -> None:
-        await self._drop(node, self._name(""), 0)
+        await self._drop(node, self._name(""), 0, alone=False)
 
-    async def _drop(self, node: Node, name: str, number: int) -> None:
-        await node.dispatcher.propose(c.DropFiles(node.dispatcher.now_ms(), name, number, by_hand=True))
+    async def _drop(self, node: Node, name: str, number: int, *, alone: bool) -> None:
+        leader, may_empty = node.dispatcher, self._sometimes()
+        await leader.keeper.settle()
+        drop = c.DropFiles(leader.now_ms(), name, number, by_hand=True, descent=True, alone=alone, may_empty=may_empty)
+        await leader.propose(drop)
 
     async def put(self, node: Node) -> None:
         """New content, or that of an earlier version."""
-        name = self._choose(self._ledger.versions)
-        earlier = [
-            *self._ledger.dropped_roots[name],
-            *(version.root for version in self._ledger.versions[name].values()),
-        ]
-        root = self._choose(earlier) if self._rng.random() < 0.4 else root_of(self._world.now)
-        await self._put(node, name, root, keep=self._choose([0, 0, 0, 2]))
-
-    async def tag(self, node: Node) -> None:
-        name = self._name("")
-        await self._put(node, name, self._ledger.newest(name).root, ("milestone",))
-
-    async def _put(self, node: Node, name: str, root: str, tags: tuple[str, ...] = (), keep: int = 0) -> None:
-        leader = node.dispatcher
-        first = await leader.keeper.first_unused(name) if keep else 0
-        put = c.PutFiles(leader.now_ms(), name, root, 1, 1, "data", tags, 0, keep, numbers_once=True, spares_from=first)
+        leader, history = node.dispatcher, self._ledger.history
+        name = self._choose(name for name, versions in history.items() if versions and name != LOOP_STATE)
+        root = self._choose(history[name].values()).root if self._sometimes(0.4) else root_of(self._world.now)
+        tags, keep = ("milestone",) * self._sometimes(), await leader.keeper.usable_keep(2 * self._sometimes())
+        put = c.PutFiles(leader.now_ms(), name, root, 1, 1, "data", tags, 0, keep, numbers_once=True, descent=True)
         await leader.propose(put)
         for hook in leader.hooks.files_put:
             hook()
 
+    async def mark(self, node: Node) -> None:
+        """Tags or pins a version, or removes its marks."""
+        version = self._version("", state=WITHDRAWN if self._sometimes(0.1) else LIVE)
+        add, remove = ((), tuple(sorted(version.marks))) if version.marks else ((self._choose(["milestone", ""]),), ())
+        await node.dispatcher.propose(c.MarkVersion(node.dispatcher.now_ms(), version.name, version.number, add, remove))
+
     async def tidy(self, node: Node) -> None:
         """Deletes what is old and that no `keep` covers, so that a long run does not slow down."""
         before_ms = node.dispatcher.now_ms() - 2 * DAY * 1000
-        for version in [known for versions in self._ledger.versions.values() for known in versions.values()]:
-            if version.at_ms < before_ms and (version.tags or version.series is None):
-                await self._drop(node, version.name, version.number)
+        for version in list(self._ledger.stored.values()):
+            if version.at_ms < before_ms and (version.marks or version.series is None):
+                with suppress(Refused):
+                    await self._drop(node, version.name, version.number, alone=True)
         await node.dispatcher.operator.purge(tuple(sorted(FINISHED)), older_than_ms=2 * DAY * 1000)
 
     # -- jobs --------------------------------------------------------------------------------------------------------
@@ -150,22 +181,29 @@ class Operator:
             await self._submit(node, body | {"rerun_of": id, "env": {}})  # it gets the present `REVISION`
 
     def _has_inputs(self, job: Job) -> bool:
-        return all(
-            self._ledger.versions[job_input.name].keys() >= set(job_input.numbers or ())
-            for job_input in job.inputs.values()
-        )
+        return all(version.state == LIVE for version in job.read())
 
     async def submit(self, node: Node) -> None:
         """A job of a kind, or a command that only reads."""
         if self._rng.random() < 0.6:
-            body = {"kind": self._choose(self._ledger.definition.kinds), "params": {"size": self._choose([9, 13])}}
+            definition = self._ledger.definition
+            body = {"kind": definition.name_of(self._choose(definition.kinds)), "params": {"size": self._choose([9, 13])}}
         else:
             form = self._choose(["", "@latest", "@last3", "@last1h", "@milestone"])
             body = {"command": ["./inspect"], "inputs": {"in": self._name("") + form}}
         await self._submit(node, body | ({"array": 2} if self._rng.random() < 0.2 else {}))
 
-    async def _submit(self, node: Node, body: dict[str, Any]) -> None:
-        await node.dispatcher.submitter.submit([body], batch=False, key="", digest="", user="operator")
+    async def pipeline(self, node: Node) -> None:
+        """A cached step, whose outputs another job turns into a version. The step may have run before."""
+        earlier = [job.read()[0] for job in self._ledger.recorded.values() if job.inputs.keys() == {"source"}]
+        source = repr(self._choose(earlier[-3:])) if earlier and self._sometimes(0.5) else self._name("best", "games")
+        step = {"command": ["./prepare"], "inputs": {"source": source}, "outputs": ["out"], "cache": True}
+        step |= {"working_dir": root_of(FOLDER)} | ({"publish": "features"} if self._sometimes(0.5) else {})
+        last = {"command": ["./tune"], "from": {"in": "#0"}, "outputs": ["out"]}
+        await self._submit(node, step, last | {"publish": self._choose(["export", "export", "net-9"])})
+
+    async def _submit(self, node: Node, *bodies: dict[str, Any]) -> None:
+        await node.dispatcher.submitter.submit(list(bodies), batch=len(bodies) > 1, key="", digest="", user="operator")
 
     async def populate(self, node: Node) -> None:
         """This also restarts a paused loop."""
@@ -174,20 +212,34 @@ class Operator:
     # -- the definition and the clock ----------------------------------------------------------------------------------
 
     async def redefine(self, node: Node) -> None:
-        await self._apply(node, definitions.changed(self._ledger.definition, self._rng))
+        models = [repr(version) for version in self._ledger.live("net-9")]
+        baseline = self._choose(models) if models and self._sometimes() else ""
+        definition = replace(definitions.changed(self._ledger.definition, self._rng), baseline=baseline)
+        await self._apply(node, definition, may_delete=self._sometimes(0.5))
+
+    async def revert(self, node: Node) -> None:
+        number, may_delete = self._choose(list(self._ledger.applied)[-4:-1]), self._sometimes(0.5)
+        kinds, key = await node.applier.stored(number), f"revert-{len(self._ledger.requests)}"
+        self._announce(key, self._ledger.applied[number], may_delete=may_delete, is_revert=True)
+        await node.applier.apply(kinds, dry_run=False, may_delete=may_delete, revert=Revert(number, key))
 
     async def insist_on(self, definition: Definition) -> None:
         """Repeats the request until a leader has acknowledged it."""
         while True:
             with suppress(*TRANSIENT_ERRORS):
-                return await self._apply(self._leaders.current(), definition)
+                return await self._apply(self._leaders.current(), definition, may_delete=True)
             await asyncio.sleep(10)
 
-    async def _apply(self, node: Node, definition: Definition) -> None:
+    async def _apply(self, node: Node, definition: Definition, *, may_delete: bool) -> None:
         definition = replace(definition, revision=len(self._ledger.revisions))
         self._ledger.revisions.append(definition)
+        self._announce(definition.revision, definition, may_delete=may_delete, is_revert=False)
         kinds = Kinds.parse(definition.text).with_folders({FOLDER: {"working_dir": root_of(FOLDER)}})
-        await node.applier.apply(kinds, dry_run=False)
+        await node.applier.apply(kinds, dry_run=False, may_delete=may_delete)
+
+    def _announce(self, key: int | str, definition: Definition, *, may_delete: bool, is_revert: bool) -> None:
+        endangered = self._retention.endangered_by(definition, is_revert=is_revert)
+        self._ledger.requests[key] = Request(definition, may_delete, is_revert, endangered)
 
     async def restart_loop(self) -> None:
         with suppress(InvalidInput, Refused):

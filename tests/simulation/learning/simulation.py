@@ -49,11 +49,12 @@ class Simulation:
 
     async def _main(self) -> None:
         world, scenario = self.world, self.world.scenario
-        leaders, deadlines = Leaders(world, self._journal), Deadlines(world, self.ledger)
-        operator = Operator(world, leaders, self.ledger)
+        leaders = Leaders(world, self._journal)
+        deadlines = Deadlines(world, leaders, self.ledger, self._oracle)
+        operator = Operator(world, leaders, self.ledger, self._oracle.retention)
         machines = [Machine(world, leaders, f"machine-{number}") for number in range(scenario.machines)]
         self._journal.observers += [self._oracle.observe, operator.observe]
-        self._oracle.on_submitted, self._oracle.on_ended = deadlines.on_submitted, deadlines.on_progress
+        self._oracle.on_submitted = deadlines.on_submitted
         for part in (leaders, *machines):
             world.spawn(part.run())
         await operator.insist_on(definitions.Definition() if scenario.is_full_size else definitions.drawn(world.rng))
@@ -75,12 +76,12 @@ class Simulation:
     async def _recover(self, operator: Operator) -> None:
         """The operator restores a removed kind, and restarts a loop that a failure has paused."""
         await asyncio.sleep(60)  # for the operator's last request
-        definition = replace(self.ledger.definition, removed="", best="@latest")
+        definition = replace(self.ledger.definition, removed="", best="@latest", baseline="")
         await operator.insist_on(definition)
         names = [f"{model}-{size}" for size in definition.sizes for model in ("net", "best")]
-        goals = {name: self.ledger.highest[name] + (GENERATIONS if "net" in name else 1) for name in names}
+        goals = {name: self.ledger.highest(name) + (GENERATIONS if "net" in name else 1) for name in names}
         until = self.world.now + RECOVERY_SECONDS
-        while behind := [name for name, goal in goals.items() if self.ledger.highest[name] < goal]:
+        while behind := [name for name, goal in goals.items() if self.ledger.highest(name) < goal]:
             if self.world.now > until:
                 raise Violation("stalled", f"without faults, {' and '.join(behind)} did not advance")
             await operator.restart_loop()
@@ -93,7 +94,6 @@ class Simulation:
 
     def _check_tables(self) -> None:
         journal = self._journal
-        self._oracle.compare_all_versions()
         journal.replica.compare(journal.state)
         self.rows = growth.check_tables(journal.reader, self.ledger, journal.state.now_ms)
 

@@ -1,0 +1,32 @@
+"""The promises of a roll-back: it takes all that descends from a later version, and nothing else, and can be undone."""
+
+from __future__ import annotations
+
+from tests.simulation.learning.ledger import LIVE, Ledger, Version
+from tests.simulation.world import Violation
+
+
+def record(ledger: Ledger, target: Version) -> None:
+    """The user rejects all later versions of the name, and takes back what earlier roll-backs held against the target.
+
+    A roll-back goes to a point in the history of its name, so to accept a version is to accept those before it."""
+    for rejected in ledger.roll_backs:
+        last = max((version.number for version in rejected & target.ancestry), default=0)
+        rejected -= {version for version in rejected if version.number <= last}
+    ledger.roll_backs.append({later for later in ledger.history[target.name].values() if later.number > target.number})
+    ledger.rejected = set().union(*ledger.roll_backs)
+
+
+def check(ledger: Ledger, target: Version) -> None:
+    """After the ledger has followed the whole entry."""
+    if ledger.newest(target.name) is not target:
+        raise Violation("roll-back", f"{ledger.newest(target.name)} is the newest after a roll-back to {target}")
+    for version in ledger.stored.values():
+        bad = ledger.rejected_among(version.ancestry)
+        if bad and version.state == LIVE:
+            raise Violation("descendant survives", f"{version} descends from {bad}, after a roll-back to {target}")
+        if not bad and version.state != LIVE and ledger.left_behind.isdisjoint(version.ancestry):
+            raise Violation("withdrawn without cause", f"{version}, after a roll-back to {target}")
+    for job in ledger.unfinished.values():
+        if bad := ledger.roll_backs[-1].intersection(job.ancestry):
+            raise Violation("not cancelled", f"{job} descends from {min(bad, key=repr)}")
