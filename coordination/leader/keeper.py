@@ -94,9 +94,13 @@ class SeriesKeeper:
         await self.settle()
         return keep
 
+    async def rules(self) -> KeepRules:
+        """Those that `settle` would store."""
+        return (await self._decide(may_delete=False)).rules
+
     async def consequences(self, kinds: Kinds) -> Consequences:
         """What it would do to put these kinds in force."""
-        present = (await self._decide(may_delete=False)).rules
+        present = await self.rules()
         defined = await self._of_definition(kinds)
 
         def compare(reader: QueueReader) -> Consequences:

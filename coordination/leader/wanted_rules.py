@@ -66,6 +66,8 @@ def _former_names(rules: KeepRules, earlier: KeepRules) -> FormerNames:
         heirs = [name for name in rules.keeps if family & {name, *rules.former_names.get(name, ())}]
         if len(heirs) == 1:
             found.setdefault(heirs[0], set()).update(family - {heirs[0]})
+        elif not heirs:  # the kind may come back under any of its names
+            found[kind] = set(aliases)
     return {kind: sorted(names) for kind, names in found.items()}
 
 

@@ -92,7 +92,7 @@ class DefinitionApplier:
                 return await self._repeat(revert, done)
             kinds, about_folders = self._with_earlier_folders(kinds)
             kinds = await self._sealed(kinds)
-            kinds, about_keeps = self._with_present_keeps(kinds) if revert else (kinds, [])
+            kinds, about_keeps = await self._with_present_keeps(kinds) if revert else (kinds, [])
             plan = await self._plan(kinds, dry_run=dry_run, may_delete=may_delete, rejects_mistakes=revert is None)
             plan["warnings"][:0] = [*about_folders, *about_keeps]
             if list_files is not None:
@@ -250,11 +250,12 @@ class DefinitionApplier:
                 raise kinds.error_at(("kinds", kind), "working_dir", f"the folder {folder} was not sent; {remedy}")
         return kinds.with_folders(folders), warnings
 
-    def _with_present_keeps(self, kinds: Kinds) -> tuple[Kinds, list[str]]:
+    async def _with_present_keeps(self, kinds: Kinds) -> tuple[Kinds, list[str]]:
         """A revert is for the code. It never lowers a `keep`, because the versions may be needed to recover."""
         raised = {}
+        rules = await self._dispatcher.keeper.rules()  # they remember a renaming after its alias is removed
         for name, present in self._dispatcher.kinds.by_name.items():
-            for known in set(kinds.names).intersection((name, *present.aliases)):
+            for known in set(kinds.names).intersection((name, *rules.former_names.get(name, ()))):
                 kind = kinds.canonical(known)
                 if (keep := larger_keep(present.keep, kinds.by_name[kind].keep)) != kinds.by_name[kind].keep:
                     raised[kind] = keep

@@ -46,6 +46,13 @@ def former_names(run: RunStatement) -> FormerNames:
     return next((json.loads(text) for (text,) in run("SELECT former_names FROM keep_rules", ()).fetchall()), {})
 
 
+def all_names(former_names: FormerNames, kind: str) -> Sequence[str]:
+    """The present name of a kind, and its former ones. A job from before a renaming asks with one of those."""
+    if kind in former_names:
+        return (kind, *former_names[kind])
+    return next(((present, *former) for present, former in former_names.items() if kind in former), (kind,))
+
+
 @lru_cache(maxsize=2)
 def _parsed(text: str) -> KeepRules:
     fields = json.loads(text)

@@ -20,7 +20,7 @@ NO_LIMIT = 1 << 62
 # The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
 COMPLETED = "completed"
 UNSUCCESSFUL = "unsuccessful"
-_USED = "SELECT params, version FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
+_USED = "SELECT series, params, version FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
 _UNUSED = "SELECT count(*) FROM (SELECT 1 FROM files WHERE name = ? AND version > ? AND version <= ? LIMIT ?)"
 _UNUSED_CONTENTS = (
     "SELECT count(*) FROM (SELECT DISTINCT coalesce(same_as, version) AS first FROM files "
@@ -51,15 +51,17 @@ def position(run: RunStatement, series: JobSeries, name: str, former_names: Form
     """The last version of a name that a series has used, or one that it continues. None if it has never used any.
     `former_names` are by default the stored ones."""
     former_names = keep_rules.former_names(run) if former_names is None else former_names
-    return max(
-        (
-            int(version)
-            for kind in (series.kind, *former_names.get(series.kind, ()))
-            for params, version in run(_USED, (kind, name, series._replace(kind=kind).key, series.axes)).fetchall()
-            if series.continues(json.loads(params))
-        ),
-        default=None,
-    )
+    return max(positions(run, series, name, former_names).values(), default=None)
+
+
+def positions(run: RunStatement, series: JobSeries, name: str, former_names: FormerNames) -> dict[tuple[str, str], int]:
+    """The rows of ``used_versions`` that count for a series, by their kind and key."""
+    return {
+        (kind, key): int(version)
+        for kind in keep_rules.all_names(former_names, series.kind)
+        for key, params, version in run(_USED, (kind, name, series._replace(kind=kind).key, series.axes)).fetchall()
+        if series.continues(json.loads(params))
+    }
 
 
 def last_used(run: RunStatement, series: JobSeries, name: str, former_names: FormerNames | None = None) -> int:

@@ -200,6 +200,35 @@ async def test_renamed_kinds_take_over_their_versions_and_positions_also_after_a
     assert await fleet.why("infer") == "0 of 1 new versions of uploads"
 
 
+async def test_revert_across_a_renaming_whose_alias_is_gone_never_lowers_keep(fleet):
+    await fleet.define(playing(2))
+    await fleet.define(playing(9).replace("play: {", "act: {aliases: [play], "))
+    await fleet.define(playing(9).replace("play: {", "act: {"))
+    assert any("kinds.play.keep stays 9" in warning for warning in (await fleet.revert(1))["warnings"])
+
+
+async def test_job_from_before_a_renaming_has_the_position_of_all_names(fleet):
+    renamed = INFERENCE.replace("infer:", "label:")
+    await fleet.define(renamed + PLAY)
+    await play(fleet, *"ab")
+    fleet.run(await fleet.next("label"))
+    await fleet.define(INFERENCE + "    aliases: [label]\n" + PLAY)
+    await play(fleet, "c")
+    waiting = await fleet.next("infer")
+    await fleet.define(renamed + "    aliases: [infer]\n" + PLAY, replace=False)
+    assert fleet.run(waiting)["inputs"]["batch"]["versions"] == "3"
+
+
+async def test_renaming_is_remembered_while_its_kind_is_out_of_the_definition(fleet):
+    await fleet.define(INFERENCE + PLAY)
+    await fleet.define(INFERENCE.replace("infer:", "label:") + "    aliases: [infer]\n" + PLAY)
+    await play(fleet, *"ab")
+    fleet.run(await fleet.next("label"))
+    await fleet.define("kinds:\n" + PLAY)
+    await fleet.revert(1)
+    assert await fleet.why("infer") == "0 of 1 new versions of uploads"
+
+
 async def test_renaming_without_an_alias_says_what_it_leaves_behind(fleet):
     await fleet.define(INFERENCE + PLAY)
     await play(fleet, "a")
