@@ -20,7 +20,6 @@ from typing import Annotated, NamedTuple, TypeVar
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
-from coordination.jobs.series import JobSeries
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue import commands as c
@@ -112,6 +111,8 @@ class RollBack:
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
         self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
+        self._lost = _grouped((self._series_of(found, "lineage"), found) for found in self._withdrawn)
+        self._regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
         self._positions = dict(self._new_positions())
 
     def _refusal(self, name: str) -> Refused | None:
@@ -135,17 +136,19 @@ class RollBack:
         """The cuts as they must be to leave the target, and the versions that none of them takes any more, each with
         the cut that had withdrawn it."""
         target = self._target
+        if target.known_cuts == descent.NO_CUT:
+            return [], {}
         cuts = [
-            cut._replace(last=max(cut.last, target.highest.get(cut.name, 0)))
-            for cut in descent.cuts_after(self._run, target.known_cuts)
+            cut._replace(last=max(cut.last, target.highest.get(cut.name, 0))) if cut.n > target.known_cuts else cut
+            for cut in descent.cuts_after(self._run, 0)
         ]
         restored = {}
-        query = f"SELECT name, version, cut, {_ANCESTORS} FROM withdrawn_versions f WHERE cut > ? ORDER BY 1, 2"
-        for name, version, n, ancestors in self._run(query, (target.known_cuts,)).fetchall():
+        query = f"SELECT name, version, cut, {_ANCESTORS} FROM withdrawn_versions f ORDER BY 1, 2"
+        for name, version, n, ancestors in self._run(query, ()).fetchall():
             highest = json.loads(ancestors) | {name: version}
             if not any(cut.takes(highest) for cut in (self._cut, *(cut for cut in cuts if cut.n >= n))):
                 restored[name, version] = n
-        return cuts, restored
+        return [cut for cut in cuts if cut.n > target.known_cuts], restored
 
     def _check_emptied(self) -> None:
         lost = _by_name(self._withdrawn)
@@ -181,46 +184,61 @@ class RollBack:
     def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
         """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
         to the last version that its surviving publications have read."""
-        losing = {self._series_of(found, "lineage") for found in self._withdrawn}
-        regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
         for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if (key in losing or key in regained) and _reads_new(self._rules, kind, name):
-                published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
-                surviving = {*published, *regained.get(key, ())}.difference(self._withdrawn)
-                last = max((self._last_read(found, name) for found in surviving), default=0)
-                if (last < used and key in losing) or (last > used and key in regained):
+            if (key in self._lost or key in self._regained) and _may_read_new(self._rules, kind, name, key):
+                last = max(self._read_by(self._surviving(key), name), default=0)
+                if (last < used and key in self._lost) or (last > used and key in self._regained):
                     yield (kind, name, key), last
+
+    def _surviving(self, key: str) -> set[VersionId]:
+        published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
+        return {*published, *self._regained.get(key, ())}.difference(self._withdrawn)
 
     def _series_of(self, version: VersionId, table: str) -> str:
         rows = self._run(f"SELECT series FROM {table} WHERE name = ? AND version = ?", version).fetchall()
         return str(rows[0][0]) if rows else ""
 
-    def _last_read(self, version: VersionId, name: str) -> int:
-        made = lineage.of_version(self._run, *version)
-        texts = (read["versions"] for read in (made["made_from"] if made else ()) if read.get("name") == name)
-        return max((last for text in texts for _, last in choices.ranges_of(text)), default=0)
+    def _read_by(self, publications: Iterable[VersionId], name: str) -> set[int]:
+        records = filter(None, (lineage.of_version(self._run, *found) for found in publications))
+        texts = (read["versions"] for made in records for read in made["made_from"] if read.get("name") == name)
+        return {n for text in texts for first, last in choices.ranges_of(text) for n in range(first, last + 1)}
 
     def _rewinds(self) -> Iterator[Rewind]:
-        """A reader misses what `keep` has deleted, and restored versions that it passed while they were away."""
-        restored = _by_name(self._restored)
-        earlier = {n: json.loads(text) for n, text in self._run("SELECT n, positions FROM cuts", ()).fetchall()}
-        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if not _reads_new(self._rules, kind, name):
-                continue
-            position = self._positions.get((kind, name, key), used)
-            passed = [
-                version
-                for version in restored.get(name, ())
-                if earlier[self._restored[name, version]].get(f"{name} {key}", 0) < version <= position
-            ]
-            if position != used or passed:
+        """A reader misses what `keep` has deleted after its position, and what it has passed in vain."""
+        for series_key, name, rows in self._readers_of_new():
+            after = (self._positions.get((kind, name, key), used) for (kind, key), used in rows.items())
+            position, keys = max(after, default=0), [key for _, key in rows]
+            passed = sorted(version for version in self._passed(name, keys) if version <= position)
+            if position != max(rows.values(), default=0) or passed:
                 missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
-                yield {
-                    "series": key,
-                    "name": name,
-                    "used": position,
-                    "missing": shortened(choices.ranges_text(missing)),
-                }
+                text = shortened(choices.ranges_text(missing))
+                yield {"series": series_key, "name": name, "used": position, "missing": text}
+
+    def _readers_of_new(self) -> Iterator[tuple[str, str, Mapping[tuple[str, str], int]]]:
+        """The key of each, with the name that it reads and its `series.positions`. Some have left the definition."""
+        present = set[tuple[str, str]]()
+        for name, readers in sorted(self._rules.readers.items()):
+            for reader in readers:
+                rows = series.positions(self._run, reader, name, self._rules.former_names)
+                present.update((name, key) for _, key in rows)
+                yield reader.key, name, rows
+        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
+            if (name, key) not in present and _may_read_new(self._rules, kind, name, key):
+                yield key, name, {(kind, key): used}
+
+    def _passed(self, name: str, keys: Sequence[str]) -> set[int]:
+        """The versions that none of these series' surviving publications has read, among those that are restored or
+        that went into a withdrawn publication."""
+        restored = {version: cut for (of, version), cut in self._restored.items() if of == name}
+        cuts = self._run("SELECT n, positions FROM cuts", ()).fetchall() if restored else ()
+        earlier = {n: max((json.loads(text).get(f"{name} {key}", 0) for key in keys), default=0) for n, text in cuts}
+        found = {version for version, cut in restored.items() if version > earlier[cut]}
+        found |= self._read_by((lost for key in keys for lost in self._lost.get(key, ())), name)
+        if not found:
+            return found
+        dropped = self._run("SELECT version FROM dropped_versions WHERE name = ?", (name,)).fetchall()
+        gone = {version for (version,) in dropped}.union(_by_name(self._withdrawn).get(name, ())) - restored.keys()
+        return found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name)
 
     # -- the outcome ---------------------------------------------------------------------------------------------------
 
@@ -284,9 +302,12 @@ def _restore(run: RunStatement, files: FileTable, version: VersionId) -> None:
         run(f"DELETE FROM {table} {is_version}", version)
 
 
-def _reads_new(rules: KeepRules, kind: str, name: str) -> bool:
-    readers: Sequence[JobSeries] = rules.readers.get(name, ())
-    return any(kind in (reader.kind, *rules.former_names.get(reader.kind, ())) for reader in readers)
+def _may_read_new(rules: KeepRules, kind: str, name: str, key: str) -> bool:
+    """A series that has left the definition counts too, because an operator may remove a trainer during a roll-back."""
+    present = keep_rules.all_names(rules.former_names, kind)[0]
+    reads = {(of, reader.key) for of, readers in rules.readers.items() for reader in readers if reader.kind == present}
+    is_other_variant = bool(reads) and all(other != present + key.removeprefix(kind) for _, other in reads)
+    return present not in rules.keeps or is_other_variant or any(of == name for of, _ in reads)
 
 
 # -- drops -------------------------------------------------------------------------------------------------------------

@@ -141,6 +141,39 @@ async def test_running_reader_does_not_skip_what_was_rewound(fleet):
     assert fleet.start(await fleet.next("train"))["inputs"]["batches"]["versions"] == "2-3"
 
 
+async def test_reader_that_is_out_of_the_definition_is_rewound_too(fleet):
+    await fleet.define(TRAINER % 9)
+    await train(fleet, 2)
+    await fleet.define("kinds: {other: {command: [./other], keep: 1}}")
+    assert fleet.roll_back("net", 1)["rewound"] == [{"series": "train", "name": "batches", "used": 1, "missing": ""}]
+    await fleet.define(TRAINER % 9)
+    assert fleet.run(await fleet.next("train"), "again")["inputs"]["batches"]["versions"] == "2"
+
+
+async def test_batch_that_only_a_withdrawn_publication_has_read_is_reported(fleet):
+    await fleet.define((TRAINER % 9).replace(", previous: net@latest", ""))
+    fleet.put("model", "good")
+    fleet.put("model", "bad")
+    fleet.put("batches", "sound")
+    await make(fleet, "batches", "model")
+    fleet.run(await fleet.next("train"), "of both")
+    await train(fleet)
+    plan = fleet.roll_back("model", 1)
+    assert plan["withdrawn"] == ["batches@2", "model@2", "net@1"]
+    assert plan["rewound"] == [{"series": "train", "name": "batches", "used": 3, "missing": "1"}]
+
+
+async def test_version_that_no_roll_back_rejects_any_more_is_restored(fleet):
+    fleet.put("best", "first")
+    fleet.put("best", "second")
+    for _ in range(2):
+        await make(fleet, "games", "best")
+    fleet.roll_back("best", 1)
+    await make(fleet, "games", "best")
+    fleet.roll_back("games", 1)
+    assert fleet.roll_back("games", 3)["restored"] == ["games@2-3"]
+
+
 async def test_other_triggers_do_not_rewind(fleet):
     fleet.put("batches", "first")
     await fleet.define((TRAINER % 9).replace("@new", "@last2"))
