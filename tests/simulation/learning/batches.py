@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from tests.simulation.learning.definitions import Series, series_in
-from tests.simulation.learning.ledger import LIVE, TRIMMED, Job, Ledger, Version, numbers_in
+from tests.simulation.learning.ledger import DROPPED, LIVE, TRIMMED, Job, Ledger, Version, numbers_in
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 
@@ -33,7 +33,7 @@ class Batches:
         for other, told in self._told.items():
             done |= told if other == series or series.continues(other) else set()
         for use in self._uses_of(series, name):
-            if use.made is None or use.made.ancestry.isdisjoint(self._ledger.rejected):
+            if use.made is None or use.made.state == DROPPED or use.made.ancestry.isdisjoint(self._ledger.rejected):
                 done |= use.batches
                 if use.series != series:  # it continues where that series has stopped
                     first = max([first, *(batch.number for batch in use.batches)])
@@ -79,25 +79,29 @@ class Batches:
             self._told[series].update(self._ledger.history[name][number] for number in numbers_in(missing))
 
     def on_roll_back(self, plan: Mapping[str, Any]) -> None:
+        """A kind that now reads another window than ``@new`` does not return."""
+        kinds = self._ledger.definition.kinds.values()
+        others = {kind.name for kind in kinds if not any(text.endswith("@new") for text in kind.inputs.values())}
+        for uses in self._uses.values():
+            uses[:] = [use._replace(made=None) if use.series.kind in others else use for use in uses]
         for rewind in plan["rewound"]:
             self._world.note("reader rewound", rewind)
             self._tell(series_in(rewind["series"]), rewind["name"], rewind["missing"])
-        for version in self._ledger.stored.values() if plan["restored"] else ():
-            if version.state == LIVE:
-                self.check_used_once(version)
 
     def on_used(self, job: Job, made: Version | None, entry: int) -> None:
         for name, batches in job.offered.items():
             self._uses[name].append(Use(job.series, batches, made if _new_batches(job) else None, entry))
 
     def check_used_once(self, version: Version) -> None:
-        """Compares it with the other live versions of its name, and with those from which it continues."""
+        """Compares it with the other live versions of its name, and with those from which it continues.
+
+        It is for a new version. To undo a roll-back may restore a version beside the one that has repeated its work."""
         job = version.job
         if job is None or not (batches := _new_batches(job)):
             return
         for other in (*self._ledger.live(version.name), *_predecessors(version)):
             is_of_series = other.series and (other.series == job.series or job.series.continues(other.series))
-            if is_of_series and other.job is not job and other.number < version.number:
+            if is_of_series and other.job is not job:
                 if twice := batches & _new_batches(other.job):
                     raise Violation("used twice", f"{min(twice, key=repr)} went into {other} and into {version}")
 

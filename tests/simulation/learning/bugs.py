@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
@@ -17,8 +18,7 @@ from coordination.queue.tables.files import FileTable
 from coordination.queue.versions import choosing, descent, gaps, keeping, series, stale_starts
 from coordination.queue.versions.rolling_back import RollBack
 from coordination.queue.versions.tracking import Tracking
-from coordination.reads.keep_changes import Losses
-from coordination.reads.series import SeriesReads
+from coordination.reads import keep_changes
 
 
 class Bug(NamedTuple):
@@ -77,8 +77,12 @@ def forgets_definitions(kinds, history, real=wanted_rules.of_definition):
     return real(kinds, history)._replace(definitions=())
 
 
+async def reverts_keep(self, kinds):
+    return kinds, []
+
+
 def sees_no_losses(*_):
-    return Losses()
+    return keep_changes.Losses(Counter(), Counter(), set())
 
 
 def forgets_unfinished_jobs(self, run, real=Tracking.__init__):
@@ -118,10 +122,8 @@ BUGS = {
     "ignores_pinned_jobs": Bug(keeping, "_JOB_IS_PINNED", "0", "^deleted: .* its job is pinned"),
     "ignores_named_versions": Bug(wanted_rules, "_with_numbers", lambda rules, _: rules, "^deleted: .* names it"),
     "forgets_definitions": Bug(wanted_rules, "of_definition", forgets_definitions, "^deleted: .* a revert"),
-    "revert_lowers_keep": Bug(
-        DefinitionApplier, "_with_present_keeps", lambda _, kinds: (kinds, []), "^deleted: .* within `keep`"
-    ),
-    "needs_no_permission": Bug(SeriesReads, "losses", sees_no_losses, "^deleted: .* not allowed"),
+    "revert_lowers_keep": Bug(DefinitionApplier, "_with_present_keeps", reverts_keep, "^deleted: .* within `keep`"),
+    "needs_no_permission": Bug(keep_changes, "losses", sees_no_losses, "^deleted: .* not allowed"),
     # Roll-backs:
     "cancels_no_reader": Bug(RollBack, "_readers", lambda _: [], "^not cancelled"),
     "ignores_cuts": Bug(stale_starts, "why_stale", ignores_cuts, "^roll-back undone"),

@@ -29,7 +29,7 @@ def follow_attempt(ledger: Ledger, job: Job, sent: Mapping[str, Any], now_ms: in
         got = tuple(ledger.history[wanted.name][number] for number, *_ in trees)
         if [version.root for version in got] != [root for _, root, *_ in trees]:
             raise Violation("inputs", f"{job} got other content than that of {got}")
-        for version in got if wanted.versions is None else ():
+        for version in got if wanted.form and not job.started else ():
             if bad := ledger.rejected_among(version.ancestry):
                 raise Violation("chosen again", f"{job} got {version}, which descends from {bad}")
         expected = _meant(ledger, wanted, now_ms) if wanted.versions is None else wanted.versions

@@ -146,13 +146,18 @@ class Definition:
 
     def _as_yaml(self, kind: Kind) -> dict[str, Any]:
         other = kind.name if self.is_renamed else NEW_NAMES.get(kind.name)
-        return kind.as_yaml(self.revision) | ({"aliases": [other]} if self.has_aliases and kind.name in NEW_NAMES else {})
+        return kind.as_yaml(self.revision) | (
+            {"aliases": [other]} if self.has_aliases and kind.name in NEW_NAMES else {}
+        )
 
     @property
     def text(self) -> str:
         plays = [{"kind": self.name_of("selfplay"), "params": {"size": size}} for size in 2 * self.sizes]
         plays = [*plays, {"kind": "rating", "array": "1-3%2"}] if "selfplay" in self.kinds else []
-        file = {"kinds": {self.name_of(name): self._as_yaml(kind) for name, kind in self.kinds.items()}, "schedules": {}}
+        file = {
+            "kinds": {self.name_of(name): self._as_yaml(kind) for name, kind in self.kinds.items()},
+            "schedules": {},
+        }
         if self.has_loop and plays:
             last = {"kind": "summary", "depends_on": [f"#{number}:ended" for number in range(len(plays))]}
             last["from"] = {"games": "#0", "ratings": f"#{len(plays) - 1}"}
@@ -204,8 +209,9 @@ def changed(definition: Definition, rng: Random) -> Definition:
     removed = rng.choice(["selfplay", "training", "gauntlet", "indexer"]) if rng.random() < 0.2 else ""
     best = rng.choice(["", "@milestone"]) if rng.random() < 0.15 else "@latest"
     renames = rng.random() < 0.15
-    changes |= {"is_renamed": definition.is_renamed != renames, "has_aliases": renames or rng.random() < 0.5}
-    return _with_producer(replace(definition, **changes, removed=removed, best=best))
+    new = _with_producer(replace(definition, **changes, removed=removed, best=best))
+    needs_aliases = renames or not new.kinds.keys() <= definition.kinds.keys()
+    return replace(new, is_renamed=new.is_renamed != renames, has_aliases=needs_aliases or rng.random() < 0.5)
 
 
 def _with_producer(definition: Definition) -> Definition:

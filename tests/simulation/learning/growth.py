@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 
 from coordination.reads.reader import QueueReader
-from tests.simulation.learning.ledger import DROPPED, WITHDRAWN, Ledger
+from tests.simulation.learning.ledger import DROPPED, EXPIRED, WITHDRAWN, Ledger
 from tests.simulation.learning.scenario import DAY, HOUR
 from tests.simulation.world import Violation
 
@@ -24,7 +24,9 @@ _LEFT_OVER = {
     "keys": "at_ms < :old",
     "minutes": "minute * 60000 < :old",
     "withdrawn_versions": "0",
-    **dict.fromkeys(("lineage", "version_times", "version_facts", "version_holds"), f"(name, version) NOT IN ({_VERSIONS})"),
+    **dict.fromkeys(
+        ("lineage", "version_times", "version_facts", "version_holds"), f"(name, version) NOT IN ({_VERSIONS})"
+    ),
     "readings": "seq NOT IN (SELECT seq FROM jobs WHERE finished_ms IS NULL)",
     "shapes": "shape NOT IN (SELECT shape FROM jobs)",
 }
@@ -34,7 +36,7 @@ def check_tables(reader: QueueReader, ledger: Ledger, now_ms: int) -> dict[str, 
     """Returns the number of rows of each table."""
     states = Counter(version.state for versions in ledger.history.values() for version in versions.values())
     by_hand = {
-        "dropped_versions": states[DROPPED] + states[WITHDRAWN],
+        "dropped_versions": states[DROPPED] + states[EXPIRED] + states[WITHDRAWN],
         "cuts": len(ledger.roll_backs) + len(ledger.taken_back),
     }
     sizes = {}

@@ -14,7 +14,7 @@ from tests.simulation.learning.definitions import Definition, Series
 from tests.simulation.learning.scenario import TICK_SECONDS
 
 OVERLAP_SECONDS = TICK_SECONDS + 60  # a leader learns in its next iteration of a definition that was committed late
-LIVE, WITHDRAWN, TRIMMED, DROPPED = "live", "withdrawn", "trimmed", "dropped"
+LIVE, WITHDRAWN, TRIMMED, DROPPED, EXPIRED = "live", "withdrawn", "trimmed", "dropped", "expired"
 
 
 @dataclass(eq=False)

@@ -140,7 +140,9 @@ class Operator:
         """Tags or pins a version, or removes its marks."""
         version = self._version("", state=WITHDRAWN if self._sometimes(0.1) else LIVE)
         add, remove = ((), tuple(sorted(version.marks))) if version.marks else ((self._choose(["milestone", ""]),), ())
-        await node.dispatcher.propose(c.MarkVersion(node.dispatcher.now_ms(), version.name, version.number, add, remove))
+        await node.dispatcher.propose(
+            c.MarkVersion(node.dispatcher.now_ms(), version.name, version.number, add, remove)
+        )
 
     async def tidy(self, node: Node) -> None:
         """Deletes what is old and that no `keep` covers, so that a long run does not slow down."""
@@ -187,7 +189,10 @@ class Operator:
         """A job of a kind, or a command that only reads."""
         if self._rng.random() < 0.6:
             definition = self._ledger.definition
-            body = {"kind": definition.name_of(self._choose(definition.kinds)), "params": {"size": self._choose([9, 13])}}
+            body = {
+                "kind": definition.name_of(self._choose(definition.kinds)),
+                "params": {"size": self._choose([9, 13])},
+            }
         else:
             form = self._choose(["", "@latest", "@last3", "@last1h", "@milestone"])
             body = {"command": ["./inspect"], "inputs": {"in": self._name("") + form}}

@@ -9,7 +9,7 @@ from typing import Any
 from coordination import job_warnings
 from coordination.queue import commands as c
 from tests.simulation.learning.batches import Batches
-from tests.simulation.learning.ledger import DROPPED, Job, Ledger, Version
+from tests.simulation.learning.ledger import DROPPED, EXPIRED, Job, Ledger, Version
 from tests.simulation.learning.programs import ENDINGS, LOSES, UNCLEAR, WINS, Ending
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
@@ -78,13 +78,17 @@ class Promotions:
         ledger = self._ledger
         if ledger.rejected_among(job.ancestry):
             return "it descends from a withdrawn version"
-        if any(read.state == DROPPED for read in job.read()) or not ledger.left_behind.isdisjoint(job.ancestry):
+        if any(read.state in (DROPPED, EXPIRED) for read in job.read()) or not ledger.left_behind.isdisjoint(
+            job.ancestry
+        ):
             return "it descends from a dropped version"
         if self._is_outdated(job, job.publish):
             return "it did not start from the newest version"
         if self._batches.has_moved_since(job):
             return "its versions were already used"
-        if job.trigger and any(old.state == DROPPED and old.root == root for old in ledger.history[job.publish].values()):
+        if job.trigger and any(
+            old.state == DROPPED and old.root == root for old in ledger.history[job.publish].values()
+        ):
             return "the same content was dropped"
         return ""
 

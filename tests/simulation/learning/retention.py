@@ -11,7 +11,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables.definition import KEPT_VERSIONS as KEPT_DEFINITIONS
 from tests.simulation.learning.batches import Batches
 from tests.simulation.learning.definitions import KEEPERS, Definition, Series
-from tests.simulation.learning.ledger import DROPPED, LIVE, TRIMMED, WITHDRAWN, Ledger, Request, Version
+from tests.simulation.learning.ledger import DROPPED, EXPIRED, LIVE, TRIMMED, WITHDRAWN, Ledger, Request, Version
 from tests.simulation.learning.scenario import DAY
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
@@ -69,7 +69,9 @@ class Retention:
         """A revert never lowers a `keep`."""
         present = self._ledger.definition.kinds if is_revert else {}
         keeps = zip(KEEPERS, definition.keeps, strict=True)
-        return replace(definition, keeps=tuple(max(n, present[kind].keep) if kind in present else n for kind, n in keeps))
+        return replace(
+            definition, keeps=tuple(max(n, present[kind].keep) if kind in present else n for kind, n in keeps)
+        )
 
     def on_definition(self, request: Request, number: int) -> None:
         ledger = self._ledger
@@ -87,8 +89,9 @@ class Retention:
             if why := self._why_it_stays(version, command, now_ms):
                 raise Violation("deleted", f"{version} went with {type(command).__name__}, although {why}")
             self._world.note(f"version deleted by {type(command).__name__}", version)
+        state = DROPPED if isinstance(command, c.DropFiles) else TRIMMED
         for version in versions:
-            version.state = DROPPED if isinstance(command, c.DropFiles) or version.state == WITHDRAWN else TRIMMED
+            version.state = EXPIRED if version.state == WITHDRAWN else state
             del self._ledger.stored[version.name, version.number]
 
     def _why_it_stays(self, version: Version, command: c.Command, now_ms: int) -> str:

@@ -28,5 +28,6 @@ def check(ledger: Ledger, target: Version) -> None:
         if not bad and version.state != LIVE and ledger.left_behind.isdisjoint(version.ancestry):
             raise Violation("withdrawn without cause", f"{version}, after a roll-back to {target}")
     for job in ledger.unfinished.values():
-        if bad := ledger.roll_backs[-1].intersection(job.ancestry):
+        has_files = job.started or not any(given.form for given in job.inputs.values())  # a rerun fails at its start
+        if has_files and (bad := ledger.roll_backs[-1].intersection(job.ancestry)):
             raise Violation("not cancelled", f"{job} descends from {min(bad, key=repr)}")
