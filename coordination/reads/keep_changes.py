@@ -1,28 +1,36 @@
-"""Works out what other `KeepRules` would do to the stored versions, before they take effect."""
+"""Works out what another definition means for the stored versions, before it takes effect."""
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
-from coordination.queue.versions import gaps, keeping, series
+from coordination.queue.versions import gaps, keep_rules, keeping, series
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.keep_rules import KeepRules
 from coordination.wording import count, few
 
+_MADE_SINCE = (
+    "SELECT version FROM version_facts CROSS JOIN files USING (name, version) "
+    "WHERE name = ? AND definition > ? ORDER BY version"
+)
 _WITH_OUTPUTS = "SELECT count(DISTINCT seq) FROM outputs WHERE ok AND seq IN (SELECT value FROM json_each(?))"
 
 
-class Losses(NamedTuple):
+@dataclass(frozen=True)
+class Losses:
     """What only the new rules delete."""
 
     versions: Counter[str]  # by name
     results: Counter[str]  # by kind: completed jobs with outputs that are no version
     kinds: set[str]  # whose `keep` deletes them
+
+    def __bool__(self) -> bool:
+        return bool(self.versions or self.results)
 
     def __str__(self) -> str:
         of_names = (f"{count(n, 'version')} of {name}" for name, n in sorted(self.versions.items()))
@@ -44,12 +52,15 @@ def losses(run: RunStatement, old: KeepRules, new: KeepRules) -> Losses:
         ((results,),) = run(_WITH_OUTPUTS, (json.dumps(sorted(set(jobs) - jobs_before)),)).fetchall()
         found.versions.update(lost)
         found.results.update({kind: results} if results else {})
-        found.kinds.update([kind] if lost or results else [])
+        found.kinds.update([kind] if kind and (lost or results) else [])
     return found
 
 
 def _doomed(run: RunStatement, rules: KeepRules) -> Iterator[tuple[str, list[tuple[str, int]], list[int]]]:
-    """For each series: its kind, and the versions and jobs that these rules delete."""
+    """For each series: its kind, and the versions and jobs that these rules delete. The kind is empty for what the
+    next upload of a name deletes, or its loop."""
+    for name, keep, is_upload in run("SELECT name, keep, is_upload FROM name_keeps", ()).fetchall():
+        yield "", keeping.surplus_of_name(run, rules, name, keep, is_upload=is_upload, in_full=True), []
     for kind, keep in rules.keeps.items():
         for keys in keeping.series_of_kind(run, rules, kind).values() if keep else ():
             jobs = [job for key in keys for job in keeping.old_jobs(run, key, keep or 0, most=-1)]
@@ -59,6 +70,17 @@ def _doomed(run: RunStatement, rules: KeepRules) -> Iterator[tuple[str, list[tup
 def notices(run: RunStatement, old: KeepRules, new: KeepRules) -> list[str]:
     """Warnings about what the change does to readers of ``@new``, and to the versions of removed kinds."""
     return list(dict.fromkeys([*_about_readers(run, old, new), *_about_removed_kinds(run, old, new)]))
+
+
+def made_since(run: RunStatement, kinds: Iterable[str], definition: int) -> Iterator[str]:
+    """For a revert: what these kinds have published under later definitions, and the roll-back that takes it back."""
+    rules = keep_rules.stored(run) or keep_rules.NONE
+    keys = (key for kind in kinds for keys in keeping.series_of_kind(run, rules, kind).values() for key in keys)
+    for name in keeping.names_of(run, keys):
+        if later := [version for (version,) in run(_MADE_SINCE, (name, definition)).fetchall()]:
+            made = f"the reverted code has published {name}@{shortened(choices.ranges_text(choices.as_ranges(later)))}"
+            ((last,),) = run("SELECT max(version) FROM files WHERE name = ? AND version < ?", (name, later[0]))
+            yield f"{made}, which stay; to withdraw them, roll back to {name}@{last}" if last else f"{made}, which stay"
 
 
 def _about_readers(run: RunStatement, old: KeepRules, new: KeepRules) -> Iterator[str]:

@@ -7,12 +7,14 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
+from itertools import islice
 from typing import Annotated, NamedTuple, Protocol
 
 from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
+from coordination.jobs.definition_digests import of_kind
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
@@ -30,6 +32,8 @@ from coordination.reads.reader import QueueReader
 from coordination.responses import says
 
 log = logging.getLogger(__name__)
+
+MOST_NAMES = 20  # about which a revert warns
 
 
 class DefinitionPlan(TypedDict):
@@ -95,6 +99,8 @@ class DefinitionApplier:
             kinds, about_keeps = await self._with_present_keeps(kinds) if revert else (kinds, [])
             plan = await self._plan(kinds, dry_run=dry_run, may_delete=may_delete, rejects_mistakes=revert is None)
             plan["warnings"][:0] = [*about_folders, *about_keeps]
+            if revert is not None:
+                plan["warnings"] += await self._made_since(kinds, revert.version)
             if list_files is not None:
                 await self._compare_code(kinds, plan, list_files)
             earlier = self._definitions.applied
@@ -264,6 +270,17 @@ class DefinitionApplier:
             for kind, keep in raised.items()
         ]
 
+    async def _made_since(self, kinds: Kinds, version: int) -> list[str]:
+        """Only about the kinds that the revert changes."""
+        present = self._dispatcher.kinds
+        digests = [{(name, of_kind(side, name)) for name in side.by_name} for side in (present, kinds)]
+        changed = {name for name, _ in digests[0] ^ digests[1]}
+        made = await self._dispatcher.ask(
+            lambda reader: list(islice(reader.series.made_since(changed, version), MOST_NAMES))
+        )
+        advice = "roll back only the name whose program was bad, because that also withdraws what came from it"
+        return [*made, advice] if len(made) > 1 else made
+
     async def _check(self, kinds: Kinds, *, rejects_mistakes: bool = False) -> checks.Requirements:
         dispatcher = self._dispatcher
         check = partial(
@@ -279,7 +296,7 @@ class DefinitionApplier:
         if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
             raise kinds.error_at(certain.place, certain.field, certain.text)
         losses, about_versions = await self._dispatcher.keeper.consequences(kinds)
-        if losses.kinds and not may_delete:
+        if losses and not may_delete:
             cause = "by a smaller `keep`, or because a reader of @new is removed"
             remedy = "to allow that, add --allow-delete, or allow_delete=1 to the query"
             raise Refused(409, f"this definition would delete {losses}, {cause}; {remedy}", field="keep")
@@ -291,7 +308,7 @@ class DefinitionApplier:
             "changed_files": [],
             "replaced": 0,
             "warnings": [
-                *([f"this definition deletes {losses}"] if losses.kinds else []),
+                *([f"this definition deletes {losses}"] if losses else []),
                 *about_versions,
                 *required.warnings,
                 *checks.likely_mistakes(self._dispatcher.kinds, required),

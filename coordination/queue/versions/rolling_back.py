@@ -6,6 +6,7 @@ cannot outrun it. `descent` stops the jobs that it may not cancel from publishin
 
 A withdrawn version moves to a table of its own, which no input, trigger or `keep` reads. Rolling back to such a version
 moves the cuts that took it just far enough to leave it. That restores its ancestors, and whatever else only they took.
+Undoing such a restoration cuts the restored line off again.
 """
 
 # ruff: noqa: S608 - the statements are built from constants
@@ -20,6 +21,7 @@ from typing import Annotated, NamedTuple, TypeVar
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
+from coordination.jobs.series import MARK
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue import commands as c
@@ -31,6 +33,7 @@ from coordination.queue.versions import descent, gaps, keep_rules, series
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.descent import Cut
 from coordination.queue.versions.keep_rules import KeepRules
+from coordination.queue.versions.keeping import PIN
 from coordination.responses import says
 from coordination.wording import few
 
@@ -40,9 +43,9 @@ MOST_LISTED_JOBS = 1_000
 _COLUMNS = ", ".join(Version._fields)
 _ANCESTORS = "coalesce((SELECT ancestors FROM version_facts a WHERE a.name = f.name AND a.version = f.version), '{}')"
 _BEYOND = (
-    f"SELECT name, version, {_ANCESTORS} FROM files f WHERE name = ?1 AND version > ?2 UNION "
-    "SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
-    "WHERE ancestors ->> ?3 > ?2"
+    f"SELECT name, version, {_ANCESTORS} FROM files f WHERE name = :name AND version > :last AND version <= :highest "
+    "UNION SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
+    "WHERE ancestors ->> :path > :last AND ancestors ->> :path <= :highest AND name <> :name"
 )
 _CHILDREN = "SELECT name, version FROM version_facts CROSS JOIN files USING (name, version) WHERE ancestors ->> ? = ?"
 _SPEC = "CAST(j.spec AS TEXT)"
@@ -50,9 +53,16 @@ _UNFINISHED_JOBS = (
     f"SELECT j.seq, j.id, j.grp, coalesce({_SPEC} ->> 'user', ''), coalesce({_SPEC} ->> 'recurring', 0) FROM jobs j "
     "WHERE j.state IN ('waiting', 'pending', 'claimed', 'running')"
 )
-_IS_BEYOND = "EXISTS (SELECT 1 FROM job_descent d WHERE d.seq = j.seq AND d.ancestors ->> ? > ?)"
+_IS_BEYOND = "(SELECT ancestors ->> ? FROM job_descent d WHERE d.seq = j.seq) BETWEEN ? AND ?"
+# The table ``streaks`` has the digest of each kind that is in force.
+_PUBLISHES_WITH_OLD_CODE = (
+    "j.seq IN (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '') "
+    f"AND {_SPEC} ->> 'publish' IN (SELECT value FROM json_each(?)) AND {_SPEC} ->> '$.{MARK}.definition' <> "
+    "coalesce((SELECT digest FROM streaks WHERE type = 'kind' AND name = j.kind), '')"
+)
+_PINNED = f"SELECT version FROM version_holds WHERE name = ? AND tag = '{PIN}' AND version BETWEEN ? AND ? ORDER BY 1"
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
-ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty to the request"
+ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
 
 
 class Rewind(TypedDict):
@@ -71,7 +81,8 @@ class RollBackPlan(TypedDict):
     version: int
     withdrawn: list[str]
     restored: Annotated[list[str], says("versions that an earlier roll-back had withdrawn")]
-    cancelled: Annotated[list[str], says("ids of the first thousand jobs that read a withdrawn version")]
+    emptied: Annotated[list[str], says("names that have no version left until a job or a user adds one")]
+    cancelled: Annotated[list[str], says("ids of the first thousand jobs that it cancels")]
     cancelled_count: int
     rewound: list[Rewind]
     surviving_sources: Annotated[
@@ -100,14 +111,18 @@ class RollBack:
         name, version = command.name, command.version
         self._check_target()
         self._target = descent.of_versions(run, name, [(version, version)])
-        self._cut = Cut(0, name, version)
-        beyond = run(_BEYOND, (name, version, _path(name))).fetchall()
-        self._beyond = {(of, number): json.loads(ancestors) for of, number, ancestors in beyond}
-        self._moved_cuts, self._restored = self._restoration()
+        self._opened = self._cuts_to_open()
+        self._cuts = [Cut(0, name, version), *self._cuts_to_repeat()]
+        self._beyond = {
+            (of, number): json.loads(ancestors)
+            for cut in self._cuts
+            for of, number, ancestors in run(_BEYOND, cut._asdict() | {"path": _path(cut.name)}).fetchall()
+        }
+        self._restored = self._restoration() if self._opened else {}
         self._may_change = {of: self._refusal(of) is None for of, _ in (*self._beyond, *self._restored)}
         self._withdrawn = sorted(found for found in self._beyond if self._may_change[found[0]])
         self._restored = {found: cut for found, cut in self._restored.items() if self._may_change[found[0]]}
-        self._check_emptied()
+        self._emptied = self._emptied_names()
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
         self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
@@ -132,48 +147,63 @@ class RollBack:
         query = "SELECT version FROM files WHERE name = ? AND version > ? AND version <= ? ORDER BY version"
         return [version for (version,) in self._run(query, (name, after, last)).fetchall()]
 
-    def _restoration(self) -> tuple[list[Cut], dict[VersionId, int]]:
-        """The cuts as they must be to leave the target, and the versions that none of them takes any more, each with
-        the cut that had withdrawn it."""
-        target = self._target
-        if target.known_cuts == descent.NO_CUT:
-            return [], {}
-        cuts = [
-            cut._replace(last=max(cut.last, target.highest.get(cut.name, 0))) if cut.n > target.known_cuts else cut
-            for cut in descent.cuts_after(self._run, 0)
-        ]
+    def _cuts_to_open(self) -> list[Cut]:
+        """The parts of cuts that must go to leave a withdrawn target and its ancestors."""
+        highest, opened = self._target.highest, []
+        for cut in descent.cuts_after(self._run, self._target.known_cuts):
+            if highest.get(cut.name, 0) > cut.last:
+                opened.append(cut._replace(highest=min(highest[cut.name], cut.highest)))
+                if refused := self._refusal(cut.name):
+                    problem = f"it descends from the withdrawn {cut.name}@{highest[cut.name]}"
+                    raise Refused(403, f"{problem}, and {refused}", field="version")
+        return opened
+
+    def _cuts_to_repeat(self) -> Iterator[Cut]:
+        """If the target was withdrawn by a restoration, this undoes it, and so takes back the line that it restored."""
+        for opened in self._opened:
+            ((ranges,),) = self._run("SELECT reopened FROM cuts WHERE n = ?", (opened.n,)).fetchall()
+            cuts = (Cut(0, *range_of_name) for range_of_name in json.loads(ranges))
+            yield from (cut for cut in cuts if not cut.takes(self._target.highest) and not self._refusal(cut.name))
+
+    def _restoration(self) -> dict[VersionId, int]:
+        """The withdrawn versions that no cut takes any more, each with the cut that had withdrawn it."""
+        moved = {cut.n: cut.highest for cut in self._opened}
+        cuts = [cut._replace(last=moved.get(cut.n, cut.last)) for cut in descent.cuts_after(self._run, 0)]
         restored = {}
         query = f"SELECT name, version, cut, {_ANCESTORS} FROM withdrawn_versions f ORDER BY 1, 2"
         for name, version, n, ancestors in self._run(query, ()).fetchall():
             highest = json.loads(ancestors) | {name: version}
-            if not any(cut.takes(highest) for cut in (self._cut, *(cut for cut in cuts if cut.n >= n))):
+            if not any(cut.takes(highest) for cut in (*self._cuts, *cuts[n - 1 :])):
                 restored[name, version] = n
-        return [cut for cut in cuts if cut.n > target.known_cuts], restored
+        return restored
 
-    def _check_emptied(self) -> None:
+    def _emptied_names(self) -> list[str]:
+        restored = _by_name(self._restored)
         lost = _by_name(self._withdrawn)
-        emptied = [
-            name
-            for name in self._rules.continued
-            if name in lost and name not in _by_name(self._restored) and self._numbers(name) == lost[name]
-        ]
-        if emptied and not self._command.may_empty:
-            problem = f"that would withdraw every version of {few(emptied)}, from which a trainer continues"
+        emptied = [name for name in lost if name not in restored and self._numbers(name) == lost[name]]
+        if (continued := [name for name in emptied if name in self._rules.continued]) and not self._command.may_empty:
+            problem = f"that would withdraw every version of {few(continued)}, from which a trainer continues"
             raise Refused(409, f"{problem}; {ALLOW_EMPTY}", field="version")
+        return emptied
 
     def _readers(self) -> list[Reader]:
-        """The newest first, so that none is cancelled merely as the dependent of another. An iteration of a loop is
-        repeated as a whole, so all its jobs go with one."""
-        values = (_path(self._cut.name), self._cut.last)
-        found = {Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {_IS_BEYOND}", values).fetchall()}
-        found.update(self._arrays(_IS_BEYOND, values))
+        """The newest first, so that none is cancelled merely as the dependent of another. They include the populator's
+        jobs that would publish a withdrawn name with replaced code, which may be the code that spoiled it. An iteration
+        of a loop is repeated as a whole, so all its jobs go with one."""
+        names = (json.dumps(list(_by_name(self._withdrawn))),)
+        found = {*self._jobs(_PUBLISHES_WITH_OLD_CODE, names)}
+        for cut in self._cuts:
+            found.update(self._jobs_and_arrays(_IS_BEYOND, (_path(cut.name), cut.last + 1, cut.highest)))
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
-            of_group = [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND j.grp = ?", (group,)).fetchall()]
-            found.update(job for job in (*of_group, *self._arrays("grp = ?", (group,))) if job.is_recurring)
+            found.update(job for job in self._jobs_and_arrays("grp = ?", (group,)) if job.is_recurring)
         arrays = {job.id for job in found}
         return sorted((job for job in found if job.id.rpartition(".")[0] not in arrays), reverse=True)
 
-    def _arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
+    def _jobs(self, condition: str, values: Sequence[object]) -> list[Reader]:
+        return [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {condition}", values).fetchall()]
+
+    def _jobs_and_arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
+        yield from self._jobs(condition, values)
         query = f"SELECT seq, id, grp, template FROM arrays j WHERE finished_ms IS NULL AND {condition}"
         for seq, id, group, template in self._run(query, values).fetchall():
             spec = specs.of_template(template)
@@ -186,7 +216,10 @@ class RollBack:
         to the last version that its surviving publications have read."""
         for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
             if (key in self._lost or key in self._regained) and _may_read_new(self._rules, kind, name, key):
-                last = max(self._read_by(self._surviving(key), name), default=0)
+                if surviving := self._surviving(key):
+                    last = max(self._read_by(surviving, name), default=0)
+                else:
+                    last = self._last_unaffected(self._lost[key], name)
                 if (last < used and key in self._lost) or (last > used and key in self._regained):
                     yield (kind, name, key), last
 
@@ -198,6 +231,13 @@ class RollBack:
         rows = self._run(f"SELECT series FROM {table} WHERE name = ? AND version = ?", version).fetchall()
         return str(rows[0][0]) if rows else ""
 
+    def _last_unaffected(self, withdrawn: Sequence[VersionId], name: str) -> int:
+        """For a series whose other publications `keep` has deleted. It need not repeat the work from before the target,
+        unless it is a trainer, which has lost all that it learned."""
+        if name != self._command.name or any(found[0] in self._beyond[found] for found in withdrawn):
+            return 0
+        return min([self._command.version, *(read - 1 for read in self._read_by(withdrawn, name))])
+
     def _read_by(self, publications: Iterable[VersionId], name: str) -> set[int]:
         records = filter(None, (lineage.of_version(self._run, *found) for found in publications))
         texts = (read["versions"] for made in records for read in made["made_from"] if read.get("name") == name)
@@ -207,9 +247,9 @@ class RollBack:
         """A reader misses what `keep` has deleted after its position, and what it has passed in vain."""
         for series_key, name, rows in self._readers_of_new():
             after = (self._positions.get((kind, name, key), used) for (kind, key), used in rows.items())
-            position, keys = max(after, default=0), [key for _, key in rows]
-            passed = sorted(version for version in self._passed(name, keys) if version <= position)
-            if position != max(rows.values(), default=0) or passed:
+            position, before = max(after, default=0), max(rows.values(), default=0)
+            passed = self._passed(name, [key for _, key in rows], before, position)
+            if position != before or passed:
                 missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
                 text = shortened(choices.ranges_text(missing))
                 yield {"series": series_key, "name": name, "used": position, "missing": text}
@@ -226,19 +266,20 @@ class RollBack:
             if (name, key) not in present and _may_read_new(self._rules, kind, name, key):
                 yield key, name, {(kind, key): used}
 
-    def _passed(self, name: str, keys: Sequence[str]) -> set[int]:
-        """The versions that none of these series' surviving publications has read, among those that are restored or
-        that went into a withdrawn publication."""
+    def _passed(self, name: str, keys: Sequence[str], before: int, position: int) -> list[int]:
+        """The versions up to a reader's new `position` that none of its surviving publications has read. They are
+        restored, or went into a withdrawn publication, or lie after its position `before`."""
         restored = {version: cut for (of, version), cut in self._restored.items() if of == name}
         cuts = self._run("SELECT n, positions FROM cuts", ()).fetchall() if restored else ()
         earlier = {n: max((json.loads(text).get(f"{name} {key}", 0) for key in keys), default=0) for n, text in cuts}
         found = {version for version, cut in restored.items() if version > earlier[cut]}
         found |= self._read_by((lost for key in keys for lost in self._lost.get(key, ())), name)
-        if not found:
-            return found
+        found.update(self._numbers(name, before, position))
+        if not (found := {version for version in found if version <= position}):
+            return []
         dropped = self._run("SELECT version FROM dropped_versions WHERE name = ?", (name,)).fetchall()
         gone = {version for (version,) in dropped}.union(_by_name(self._withdrawn).get(name, ())) - restored.keys()
-        return found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name)
+        return sorted(found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name))
 
     # -- the outcome ---------------------------------------------------------------------------------------------------
 
@@ -257,6 +298,7 @@ class RollBack:
             "version": self._command.version,
             "withdrawn": _in_words(self._withdrawn),
             "restored": _in_words(self._restored),
+            "emptied": self._emptied,
             "cancelled": [job.id for job in self.cancelled[:MOST_LISTED_JOBS]],
             "cancelled_count": len(self.cancelled),
             "rewound": list(self._rewinds()),
@@ -269,9 +311,11 @@ class RollBack:
         """The caller cancels the jobs."""
         run = self._run
         positions = dict(run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
-        n = descent.add_cut(run, self._cut.name, self._cut.last, positions)
-        for cut in self._moved_cuts:
-            run("UPDATE cuts SET last = ? WHERE n = ?", (cut.last, cut.n))
+        n, *_ = [descent.add_cut(run, cut) for cut in self._cuts]
+        reopened = json.dumps([cut[1:] for cut in self._opened])
+        run("UPDATE cuts SET positions = ?, reopened = ? WHERE n = ?", (json.dumps(positions), reopened, n))
+        for cut in self._opened:
+            run("UPDATE cuts SET last = ? WHERE n = ?", (cut.highest, cut.n))
         for found in self._withdrawn:
             _withdraw(run, found, self._series_of(found, "lineage"), n, now_ms)
         for found in self._restored:
@@ -320,16 +364,19 @@ def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Ref
     newest = files.newest(name).version
     has_earlier = bool(run("SELECT 1 FROM files WHERE name = ? AND version < ? LIMIT 1", (name, version)).fetchall())
     is_live = bool(run("SELECT 1 FROM files WHERE name = ? AND version = ?", (name, version)).fetchall())
-    if command.by_hand and newest and not files.refusal(name, command.user, only_own=command.only_own):
+    if command.by_hand and not files.refusal(name, command.user, only_own=command.only_own):
+        for (pinned,) in run(_PINNED, (name, version, version or series.NO_LIMIT)).fetchall():
+            remedy = f"to remove the pin: p2pctl files keep {name}@{pinned} --undo"
+            return Refused(409, f"{name}@{pinned} is pinned; {remedy}", field="name")
         is_oldest_of_several = not has_earlier and version < newest
         if is_live and not (command.alone or is_oldest_of_several) and (refused := _about_descendants(run, command)):
             return refused
-        empties = version in (0, newest) and not has_earlier
+        empties = newest > 0 and version in (0, newest) and not has_earlier
         if empties and not command.may_empty and name in (keep_rules.stored(run) or keep_rules.NONE).continued:
             return Refused(409, f"that would empty {name}, from which a trainer continues; {ALLOW_EMPTY}", field="name")
     dropped = files.drop(command)
     if command.by_hand and not isinstance(dropped, Refused) and version == newest > 0 and not command.alone:
-        descent.add_cut(run, name, files.newest(name).version, {})
+        descent.add_cut(run, Cut(0, name, version - 1))
     return dropped
 
 
@@ -346,7 +393,7 @@ def _about_descendants(run: RunStatement, command: c.DropFiles) -> Refused | Non
     remedy = (
         f"p2pctl files rollback {name}@{earlier} withdraws them too" if earlier else "rollback needs an earlier one"
     )
-    alone = "to drop only this version, add --alone, or alone to the request"
+    alone = "to drop only this version, add --alone, or alone=1 to the query"
     return Refused(409, f"{few(found)} came from {name}@{version}; {remedy}; {alone}", field="version")
 
 

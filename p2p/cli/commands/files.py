@@ -141,18 +141,21 @@ def show(
             {0: "-", -1: "all"}.get(version["copies"], str(version["copies"])),
             _nodes(version),
             version["made_by"]["job"] if "made_by" in version else "-",
+            str(version.get("made_by", {}).get("definition_version", "-")),
             _made_from(version),
         )
         for version in response["versions"]
     ]
-    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "FROM")
+    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "DEFINITION", "FROM")
     table = Table(head, rows, wide=("TAGS", "ON", "FROM"), spare=("KIND", "COPIES", "AGE"))
-    has_lineage = any("made_by" in version for version in response["versions"])
+    makers = [version["made_by"] for version in response["versions"] if "made_by" in version]
+    if not any("definition_version" in made_by for made_by in makers):
+        table = table.without({"DEFINITION"})
     if response.get("cursor"):
         say(f"these are the newest {len(rows):,} versions; --limit N shows more, and --limit 0 shows all")
     if withdrawn := response.get("withdrawn"):
         say(f"{response['name']}@{withdrawn}: withdrawn; p2pctl files rollback to one of these restores it")
-    return CommandResult(response, [table if has_lineage else table.without({"JOB", "FROM"})])
+    return CommandResult(response, [table if makers else table.without({"JOB", "FROM"})])
 
 
 def _marks(version: JsonObject) -> str:
@@ -338,6 +341,7 @@ def _about_roll_back(plan: JsonObject) -> Iterator[str]:
     lists = {
         "withdrawn": ", ".join(plan["withdrawn"]),
         "restored": ", ".join(plan["restored"]),
+        "left without a version": few(plan["emptied"]),
         "cancelled": few(plan["cancelled"]) if plan["cancelled_count"] == len(plan["cancelled"]) else cancelled,
         "went into the withdrawn versions, and stay": ", ".join(plan["surviving_sources"]),
         "descendants that stay, because they belong to others": ", ".join(plan["versions_of_others"]),
@@ -374,7 +378,17 @@ def _mark(call: Invocation, name: str, changes: JsonObject) -> CommandResult:
     (found,) = _one_version(client, name)["versions"]
     which = f"{found['name']}@{found['version']}"
     response = client.post_state(f"/files/{quote(which)}/tags", changes)
-    return CommandResult(response, [f"{which}: {_marks(response['version'])}"])
+    lines = [f"{which}: {_marks(response['version'])}"]
+    for tag in changes.get("add", ()):
+        (newest,) = (
+            _one_version(client, f"{found['name']}@{tag}")["versions"] if "withdrawn_at" not in found else [found]
+        )
+        if newest["version"] > found["version"]:
+            remedy = f"p2pctl files tag {found['name']}@{newest['version']} {tag} --undo"
+            lines.append(
+                f"{found['name']}@{tag} still means the newer version {newest['version']}, until you run {remedy}"
+            )
+    return CommandResult(response, lines)
 
 
 def checked_tags(tags: list[str]) -> list[str]:

@@ -101,9 +101,8 @@ class Batches:
             return
         for other in (*self._ledger.live(version.name), *_predecessors(version)):
             is_of_series = other.series and (other.series == job.series or job.series.continues(other.series))
-            if is_of_series and other.job is not job:
-                if twice := batches & _new_batches(other.job):
-                    raise Violation("used twice", f"{min(twice, key=repr)} went into {other} and into {version}")
+            if is_of_series and other.job is not job and (twice := batches & _new_batches(other.job)):
+                raise Violation("used twice", f"{min(twice, key=repr)} went into {other} and into {version}")
 
 
 def _new_batches(job: Job) -> set[Version]:

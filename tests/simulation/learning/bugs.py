@@ -131,8 +131,8 @@ BUGS = {
     "ignores_from": Bug(descent, "of_jobs", lambda *_: [], "^descendant survives|^roll-back undone"),
     "rewinds_no_reader": Bug(RollBack, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
     "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^descendant survives"),
-    "restores_nothing": Bug(RollBack, "_restoration", lambda _: ([], {}), "^roll-back: "),
-    "empties_names": Bug(RollBack, "_check_emptied", lambda _: None, "^emptied"),
+    "restores_nothing": Bug(RollBack, "_restoration", lambda _: {}, "^roll-back: "),
+    "empties_names": Bug(RollBack, "_emptied_names", lambda _: [], "^emptied"),
     # Liveness and growth:
     "delays_without_end": Bug(population, "wait_of", delays_without_end, "^stalled"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),

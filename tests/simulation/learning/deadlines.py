@@ -38,9 +38,9 @@ class Deadlines:
 
     def on_submitted(self, job: Job) -> None:
         for batch in self._backlog() if job.series and job.publish else ():
-            if (batch.series, batch.name) == (job.series, job.publish):
-                if self._waited("backlog", batch) > PATIENCE_SECONDS:
-                    raise Violation("not held", f"{job} was submitted, although {batch} is unread and beyond `keep`")
+            is_its_own = (batch.series, batch.name) == (job.series, job.publish)
+            if is_its_own and self._waited("backlog", batch) > PATIENCE_SECONDS:
+                raise Violation("not held", f"{job} was submitted, although {batch} is unread and beyond `keep`")
 
     def _waited(self, rule: str, subject: object) -> float:
         return self._world.now - max(self._since.get((rule, subject), self._world.now), self._world.disturbed_at)

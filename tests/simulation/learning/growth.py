@@ -7,6 +7,7 @@ Only a user's roll-backs and drops leave rows for good: one for the request, and
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 
 from coordination.reads.reader import QueueReader
 from tests.simulation.learning.ledger import DROPPED, EXPIRED, WITHDRAWN, Ledger
@@ -32,15 +33,15 @@ _LEFT_OVER = {
 }
 
 
-def check_tables(reader: QueueReader, ledger: Ledger, now_ms: int) -> dict[str, int]:
-    """Returns the number of rows of each table."""
+def check_tables(reader: QueueReader, ledger: Ledger, now_ms: int, only: Collection[str] = ()) -> dict[str, int]:
+    """Returns the number of rows of each table, or `only` of these."""
     states = Counter(version.state for versions in ledger.history.values() for version in versions.values())
     by_hand = {
         "dropped_versions": states[DROPPED] + states[EXPIRED] + states[WITHDRAWN],
         "cuts": len(ledger.roll_backs) + len(ledger.taken_back),
     }
     sizes = {}
-    for (table,) in reader.query("SELECT name FROM sqlite_master WHERE type = 'table'", ()):
+    for table in only or [name for (name,) in reader.query("SELECT name FROM sqlite_master WHERE type = 'table'", ())]:
         ((sizes[table],),) = reader.query(f"SELECT count(*) FROM {table}", ())
         columns = {name for (name,) in reader.query("SELECT name FROM pragma_table_info(?)", (table,))}
         if condition := _LEFT_OVER.get(table, f"seq NOT IN ({_OWNERS})" if "seq" in columns else ""):

@@ -54,7 +54,7 @@ class Job:
     inputs: dict[str, Input]
     publish: str | None
     publish_if: object
-    definition: int | None = None  # the version of the one that has submitted it
+    definition: int | None = None  # the version of the one under which it got its files
     series: Series | None = None  # None for a user's job
     trigger: Mapping[str, int] = field(default_factory=dict)
     outcome: str = ""  # empty while it is unfinished
@@ -89,6 +89,11 @@ class Request(NamedTuple):
     endangered: set[Version]  # what it would have deleted when it was sent
 
 
+class RollBack(NamedTuple):
+    rejected: set[Version]  # until a later one accepts them again
+    accepted: list[set[Version]]  # what it has taken back of each earlier one
+
+
 class Ledger:
     def __init__(self) -> None:
         self.revisions: list[Definition] = []  # all that the operator has written
@@ -98,11 +103,11 @@ class Ledger:
         self.replaced: list[tuple[float, Definition]] = []  # the last few that were in force, and until when
         self.history: defaultdict[str, dict[int, Version]] = defaultdict(dict)  # all versions, oldest first
         self.stored: dict[tuple[str, int], Version] = {}  # those that are live or withdrawn
-        self.roll_backs: list[set[Version]] = []  # for each, the later versions of its name that it still rejects
+        self.roll_backs: list[RollBack] = []
         self.rejected: set[Version] = set()  # by any of them
         self.rolled_back = 0  # the index of the last roll-back's entry
         self.taken_back: set[Version] = set()  # dropped as the newest of their names, and not alone
-        self.left_behind: set[Version] = set()  # those, and all others after the version that then was the newest
+        self.left_behind: set[Version] = set()  # those, and the withdrawn ones after them
         self.jobs: dict[str, Job] = {}
         self.recorded: dict[str, Job] = {}  # those whose records exist
         self.unfinished: dict[str, Job] = {}

@@ -39,6 +39,7 @@ class Oracle:
         self.batches = Batches(world, ledger)
         self.retention = Retention(world, ledger, self.batches)
         self._promotions = Promotions(world, ledger, self.batches)
+        self._in_force = 0  # the version of the last definition whose apply has finished
         self.on_submitted: Callable[[Job], None] = lambda job: None
         self._handlers: dict[type, Callable[[Any, Any], None]] = {
             c.Claim: self._on_claim,
@@ -48,6 +49,7 @@ class Oracle:
             c.MarkVersion: self._on_mark_version,
             c.MarkJobs: self._on_mark_jobs,
             c.ChangeAccess: self._on_definition,
+            c.SetKeepRules: self._on_settled,
         }
 
     def observe(self, command: c.Command, result: Any, events: list[Event]) -> None:
@@ -72,6 +74,9 @@ class Oracle:
         self.retention.on_definition(request, applied["version"])
         self._world.note("definition applied", applied["version"], self._ledger.definition, *request[1:])
         self._world.disturbed_at = self._world.now
+
+    def _on_settled(self, *_: object) -> None:
+        self._in_force = max(self._ledger.applied, default=0)
 
     # -- jobs --------------------------------------------------------------------------------------------------------
 
@@ -110,6 +115,8 @@ class Oracle:
                 self._world.note("files passed on", job, *(source["job"] for source in sent["from"].values()))
             if not job.started:
                 job.started, job.newest_at_start = self._state.applied_index, self._ledger.newest(job.publish or "")
+                if job.series and any(given.form for given in job.inputs.values()):
+                    job.definition = self._in_force
                 if job.trigger:
                     self.batches.on_start(job, sent["inputs"])
 
@@ -160,9 +167,9 @@ class Oracle:
         ledger = self._ledger
         live = ledger.live(command.name)
         if live and live[-1].number == command.version and not command.alone:
-            last = live[-2].number if live[1:] else 0
             ledger.taken_back.add(live[-1])
-            ledger.left_behind.update(later for later in ledger.history[command.name].values() if later.number > last)
+            versions = ledger.history[command.name].values()
+            ledger.left_behind.update(later for later in versions if later.number >= command.version)
 
     def _on_mark_version(self, command: c.MarkVersion, _: object) -> None:
         version = self._ledger.history[command.name][command.version]

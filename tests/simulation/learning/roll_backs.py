@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from tests.simulation.learning.ledger import LIVE, Ledger, Version
+from tests.simulation.learning.ledger import LIVE, Ledger, RollBack, Version
 from tests.simulation.world import Violation
 
 
 def record(ledger: Ledger, target: Version) -> None:
     """The user rejects all later versions of the name, and takes back what earlier roll-backs held against the target.
 
-    A roll-back goes to a point in the history of its name, so to accept a version is to accept those before it."""
-    for rejected in ledger.roll_backs:
-        last = max((version.number for version in rejected & target.ancestry), default=0)
-        rejected -= {version for version in rejected if version.number <= last}
-    ledger.roll_backs.append({later for later in ledger.history[target.name].values() if later.number > target.number})
-    ledger.rejected = set().union(*ledger.roll_backs)
+    A roll-back goes to a point in the history of its name, so to accept a version is to accept those before it. To undo
+    a roll-back also rejects again what that one had accepted, unless the target needs it."""
+    accepted, repeated = [], []
+    for earlier in ledger.roll_backs:
+        if last := max((version.number for version in earlier.rejected & target.ancestry), default=0):
+            accepted.append({version for version in earlier.rejected if version.number <= last})
+            earlier.rejected.difference_update(accepted[-1])
+            repeated += [RollBack(set(line), []) for line in earlier.accepted if line.isdisjoint(target.ancestry)]
+    later = {version for version in ledger.history[target.name].values() if version.number > target.number}
+    ledger.roll_backs += [*repeated, RollBack(later, accepted)]
+    ledger.rejected = set().union(*(roll_back.rejected for roll_back in ledger.roll_backs))
 
 
 def check(ledger: Ledger, target: Version) -> None:
@@ -29,5 +34,5 @@ def check(ledger: Ledger, target: Version) -> None:
             raise Violation("withdrawn without cause", f"{version}, after a roll-back to {target}")
     for job in ledger.unfinished.values():
         has_files = job.started or not any(given.form for given in job.inputs.values())  # a rerun fails at its start
-        if has_files and (bad := ledger.roll_backs[-1].intersection(job.ancestry)):
+        if has_files and (bad := ledger.roll_backs[-1].rejected.intersection(job.ancestry)):
             raise Violation("not cancelled", f"{job} descends from {min(bad, key=repr)}")

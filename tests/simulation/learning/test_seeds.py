@@ -1,4 +1,4 @@
-"""The invariants hold in generated fleets, and the simulator detects every injected bug of bugs.py."""
+"""The promises hold in generated fleets, and the simulator detects every injected bug of bugs.py."""
 
 from __future__ import annotations
 
@@ -20,13 +20,16 @@ FAULTS = {
     *("machine unreachable", "power cut", "late result rejected", "resumed", "resumed after its failure"),
 }
 OUTCOMES = {
-    *("failed at its claim", "cancelled at its claim", "producer held"),
-    *("version deleted by keep", "version deleted by put", "job deleted by keep"),
-    "withheld, because it has read a dropped version",
+    *("failed by Claim", "cancelled by Claim", "cancelled by RollBack", "producer held", "deletion allowed"),
+    *("version deleted by TrimSeries", "version deleted by PutFiles", "version deleted by DropFiles"),
+    *("rolled back", "roll-back undone", "emptied on request", "reader rewound", "reader told of a gap"),
+    *("files passed on", "state of a loop stored", "reused step published"),
+    "withheld, because it has lost",
+    "withheld, because its result is unclear",
+    "withheld, because it descends from a withdrawn version",
+    "withheld, because it descends from a dropped version",
     "withheld, because it did not start from the newest version",
     "withheld, because its versions were already used",
-    "withheld, because it has not met publish_if",
-    "withheld, because the same content was dropped",
 }
 
 
@@ -58,7 +61,7 @@ def test_fleet_of_the_guide_learns_correctly(seed):
 
 @LONG
 def test_no_table_grows_in_a_week():
-    run(0, 7 * DAY)
+    assert run(0, 7 * DAY)["version deleted by ExpireVersions"]
 
 
 def test_seed_always_produces_the_same_events():

@@ -37,6 +37,7 @@ BUGS = {
     "watches_no_schedule": Bug(recurring_work, "_of_schedules", lambda _: (), "^no alert: nightly"),
     "clears_no_alert": Bug(AlertBook, "_may_clear", lambda *_: False, "^alert not cleared"),
     "needs_nothing": Bug(FileQueries, "needed", needs_nothing, "^files lost"),
+    "leaves_descent": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"job_descent"}), "job_descent still has"),
     # Beside a user who fills the disks:
     "holds_nobody": Bug(holds, "choose", lambda *_, **__: {}, "^stopped for space"),
     "deletes_unfetched": Bug(fleet_plan.JobResultTrees, "may_go", True, "^unfetched result deleted"),

@@ -14,6 +14,8 @@ from types import FunctionType, ModuleType
 from typing import NamedTuple
 
 from coordination.reads.reader import QueueReader
+from tests.simulation.learning.growth import check_tables
+from tests.simulation.learning.ledger import Ledger
 from tests.simulation.world import Violation
 from tests.simulation.year import history
 from tests.simulation.year.disks import Disks
@@ -21,6 +23,10 @@ from tests.simulation.year.nodes import Node
 
 TOLERANCE = 0.1
 NOISE_BYTES = 20_000  # in the memory of one class
+TABLES_OF_VERSIONS = (
+    *("lineage", "version_times", "version_facts", "version_holds", "job_descent", "readings", "cuts"),
+    *("dropped_versions", "keep_rules", "name_keeps", "trimmed_names", "missed_versions", "used_versions", "streaks"),
+)
 _CACHED = type(cache(int))
 _FOREIGN = (type, ModuleType, asyncio.AbstractEventLoop, asyncio.Future, asyncio.Handle, logging.Logger)
 
@@ -49,6 +55,11 @@ def measure(disks: Disks, reader: QueueReader, memory: Counter[str]) -> Sizes:
         database - history.size_bytes(reader),
         memory.total(),
     )
+
+
+def check_small_tables(reader: QueueReader, now_ms: int) -> None:
+    """Their rows are so short that the size of the database would hide a leak for months."""
+    check_tables(reader, Ledger(), now_ms, only=TABLES_OF_VERSIONS)
 
 
 def memory_by_owner(leader: Node) -> Counter[str]:

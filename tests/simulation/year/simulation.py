@@ -120,6 +120,7 @@ class Simulation:
             await asyncio.sleep(calm_seconds / 2)
         reader, now_ms = self.journal.reader, world.loop.now_ms()
         self._history_check.check(reader, now_ms)
+        growth.check_small_tables(reader, now_ms)
         self.history, self.history_bytes = history.response(reader, now_ms), history.size_bytes(reader)
         self.months.append(Month(Sizes.mean(self._samples), world.seen - seen_before, self._memory))
         self._on_month(self.months[-1])
