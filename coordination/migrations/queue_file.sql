@@ -255,7 +255,7 @@ CREATE TABLE IF NOT EXISTS job_descent (
     published TEXT NOT NULL DEFAULT '{}'
 );
 -- The versions after `last` and up to `highest` that a roll-back or a drop has taken (coordination/queue/versions/descent).
--- For undoing a roll-back, its first cut has the rows of `used_versions` before it, and the ranges that it has `reopened`.
+-- For undoing a roll-back, its first cut has the rows of `used_versions` after it, and the ranges that it has `reopened`.
 CREATE TABLE IF NOT EXISTS cuts (
     n INTEGER PRIMARY KEY, name TEXT NOT NULL, last INTEGER NOT NULL, highest INTEGER NOT NULL,
     positions TEXT NOT NULL DEFAULT '{}', reopened TEXT NOT NULL DEFAULT '[]'

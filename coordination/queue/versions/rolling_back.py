@@ -21,7 +21,7 @@ from typing import Annotated, NamedTuple, TypeVar
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
-from coordination.jobs.series import MARK
+from coordination.jobs.series import MARK, JobSeries
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue import commands as c
@@ -47,6 +47,12 @@ _BEYOND = (
     "UNION SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
     "WHERE ancestors ->> :path > :last AND ancestors ->> :path <= :highest AND name <> :name"
 )
+_READS_LATER = "ancestors ->> :path > :highest AND coalesce(ancestors ->> :own_path, 0) <= :last"
+_LATER_READERS = (
+    f"SELECT 1 FROM version_facts CROSS JOIN files USING (name, version) WHERE {_READS_LATER} "
+    "AND NOT (name = :name AND version > :last) UNION ALL "
+    f"SELECT 1 FROM job_descent WHERE known_cuts >= :n AND {_READS_LATER} LIMIT 1"
+)
 _CHILDREN = "SELECT name, version FROM version_facts CROSS JOIN files USING (name, version) WHERE ancestors ->> ? = ?"
 _SPEC = "CAST(j.spec AS TEXT)"
 _UNFINISHED_JOBS = (
@@ -61,6 +67,14 @@ _PUBLISHES_WITH_OLD_CODE = (
     "coalesce((SELECT digest FROM streaks WHERE type = 'kind' AND name = j.kind), '')"
 )
 _PINNED = f"SELECT version FROM version_holds WHERE name = ? AND tag = '{PIN}' AND version BETWEEN ? AND ? ORDER BY 1"
+# Its @new was chosen while one of these versions was withdrawn, so its completion would skip that version.
+_PASSES_OVER = (
+    "j.seq IN (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '') "
+    f"AND EXISTS (SELECT 1 FROM json_each({_SPEC}, '$.inputs') i, json_each(?) v "
+    f"WHERE i.value ->> 'choice' = '{choices.NEW}' AND i.value ->> 'name' = v.value ->> 0 "
+    "AND v.value ->> 1 < i.value ->> 'version' "
+    f"""AND v.value ->> 1 > {_SPEC} ->> ('$.{MARK}.uses."' || (v.value ->> 0) || '"[0]'))"""
+)
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
 ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
 
@@ -163,7 +177,16 @@ class RollBack:
         for opened in self._opened:
             ((ranges,),) = self._run("SELECT reopened FROM cuts WHERE n = ?", (opened.n,)).fetchall()
             cuts = (Cut(0, *range_of_name) for range_of_name in json.loads(ranges))
-            yield from (cut for cut in cuts if not cut.takes(self._target.highest) and not self._refusal(cut.name))
+            for cut in cuts:
+                if not (cut.takes(self._target.highest) or self._refusal(cut.name) or self._may_be_mixed(cut, opened)):
+                    yield cut
+
+    def _may_be_mixed(self, line: Cut, restoration: Cut) -> bool:
+        """Whether a surviving version or job may have read a restored line together with later versions of its name.
+        Only its highest ancestor is recorded, so the line must then stay."""
+        values = {"path": _path(line.name), "highest": line.highest, "n": restoration.n}
+        values |= {"own_path": _path(self._command.name), "name": self._command.name, "last": self._command.version}
+        return bool(self._run(_LATER_READERS, values).fetchall())
 
     def _restoration(self) -> dict[VersionId, int]:
         """The withdrawn versions that no cut takes any more, each with the cut that had withdrawn it."""
@@ -192,6 +215,7 @@ class RollBack:
         of a loop is repeated as a whole, so all its jobs go with one."""
         names = (json.dumps(list(_by_name(self._withdrawn))),)
         found = {*self._jobs(_PUBLISHES_WITH_OLD_CODE, names)}
+        found.update(self._jobs(_PASSES_OVER, (json.dumps(list(self._restored)),)) if self._restored else ())
         for cut in self._cuts:
             found.update(self._jobs_and_arrays(_IS_BEYOND, (_path(cut.name), cut.last + 1, cut.highest)))
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
@@ -256,15 +280,19 @@ class RollBack:
 
     def _readers_of_new(self) -> Iterator[tuple[str, str, Mapping[tuple[str, str], int]]]:
         """The key of each, with the name that it reads and its `series.positions`. Some have left the definition."""
-        present = set[tuple[str, str]]()
-        for name, readers in sorted(self._rules.readers.items()):
-            for reader in readers:
+        readers = [(reader, name) for name, of_name in sorted(self._rules.readers.items()) for reader in of_name]
+        stored = self._run("SELECT kind, name, series, params FROM used_versions", ()).fetchall()
+        others = [
+            (JobSeries(kind, tuple(sorted(json.loads(params).items()))), name)
+            for kind, name, key, params in stored
+            if _may_read_new(self._rules, kind, name, key)
+        ]
+        seen = set[tuple[str, str]]()
+        for n, (reader, name) in enumerate((*readers, *others)):
+            if n < len(readers) or (name, reader.key) not in seen:
                 rows = series.positions(self._run, reader, name, self._rules.former_names)
-                present.update((name, key) for _, key in rows)
+                seen.update((name, key) for _, key in rows)
                 yield reader.key, name, rows
-        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if (name, key) not in present and _may_read_new(self._rules, kind, name, key):
-                yield key, name, {(kind, key): used}
 
     def _passed(self, name: str, keys: Sequence[str], before: int, position: int) -> list[int]:
         """The versions up to a reader's new `position` that none of its surviving publications has read. They are
@@ -310,6 +338,8 @@ class RollBack:
     def carry_out(self, files: FileTable, now_ms: int) -> None:
         """The caller cancels the jobs."""
         run = self._run
+        for row, used in self._positions.items():
+            run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
         positions = dict(run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
         n, *_ = [descent.add_cut(run, cut) for cut in self._cuts]
         reopened = json.dumps([cut[1:] for cut in self._opened])
@@ -320,8 +350,6 @@ class RollBack:
             _withdraw(run, found, self._series_of(found, "lineage"), n, now_ms)
         for found in self._restored:
             _restore(run, files, found)
-        for row, used in self._positions.items():
-            run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
 
 
 def _withdraw(run: RunStatement, version: VersionId, key: str, cut: int, now_ms: int) -> None:

@@ -201,6 +201,44 @@ async def test_batch_that_a_restored_publication_has_passed_is_reported(fleet):
     assert fleet.roll_back("net", 2)["rewound"] == [{"series": "train", "name": "batches", "used": 3, "missing": "2"}]
 
 
+async def test_restored_batch_whose_publication_stays_withdrawn_is_reported(fleet):
+    await fleet.define(TRAINER % 9)
+    await train(fleet)
+    fleet.put("model", "first")
+    fleet.put("model", "withdrawn for a while")
+    await make(fleet, "batches", "model")
+    fleet.run(await fleet.next("train"), "stays withdrawn")
+    fleet.roll_back("model", 1)
+    fleet.roll_back("net", 1)
+    await train(fleet)
+    assert fleet.roll_back("model", 2)["rewound"] == [{"series": "train", "name": "batches", "used": 3, "missing": "2"}]
+
+
+async def test_running_reader_that_would_skip_a_restored_batch_starts_again(fleet):
+    await fleet.define(TRAINER % 9)
+    fleet.put("model", "first")
+    fleet.put("model", "withdrawn for a while")
+    await make(fleet, "batches", "model")
+    fleet.roll_back("model", 1)
+    fleet.put("batches", "later")
+    fleet.start(running := await fleet.next("train"))
+    assert fleet.roll_back("model", 2)["cancelled"] == [running]
+    assert fleet.run(await fleet.next("train"), "of both")["inputs"]["batches"]["versions"] == "1-2"
+
+
+async def test_undoing_a_restoration_leaves_a_line_that_a_surviving_model_has_read(fleet):
+    fleet.put("games", "first")
+    fleet.put("games", "restored")
+    fleet.roll_back("games", 1)
+    fleet.put("games", "other line")
+    await make(fleet, "report", "games")
+    fleet.roll_back("games", 2)
+    fleet.put("games", "later")
+    await make(fleet, "net", "games@last2")
+    plan = fleet.roll_back("report", 1)
+    assert (plan["restored"], plan["withdrawn"]) == (["games@3", "report@1"], [])
+
+
 async def test_other_triggers_do_not_rewind(fleet):
     fleet.put("batches", "first")
     await fleet.define((TRAINER % 9).replace("@new", "@last2"))
