@@ -73,8 +73,8 @@ def inherits_only_parents(run, name, ranges, real=descent.of_versions):
     return found._replace(highest={of: last for of, last in found.highest.items() if of == name})
 
 
-def forgets_definitions(kinds, history, real=wanted_rules.of_definition):
-    return real(kinds, history)._replace(definitions=())
+def forgets_definitions(*args, real=wanted_rules.of_definition):
+    return real(*args)._replace(definitions=())
 
 
 async def reverts_keep(self, kinds):

@@ -107,7 +107,7 @@ class Ledger:
         self.rejected: set[Version] = set()  # by any of them
         self.rolled_back = 0  # the index of the last roll-back's entry
         self.taken_back: set[Version] = set()  # dropped as the newest of their names, and not alone
-        self.left_behind: set[Version] = set()  # those, and the withdrawn ones after them
+        self.left_behind: set[Version] = set()  # their descendants may be withheld, but need not be
         self.jobs: dict[str, Job] = {}
         self.recorded: dict[str, Job] = {}  # those whose records exist
         self.unfinished: dict[str, Job] = {}

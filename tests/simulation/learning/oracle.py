@@ -181,8 +181,7 @@ class Oracle:
         target = ledger.history[command.name][command.version]
         self._world.note("roll-back undone" if plan["restored"] else "rolled back", target, plan)
         ledger.rolled_back, self._world.disturbed_at = self._state.applied_index, self._world.now
-        roll_backs.record(ledger, target)
-        roll_backs.check(ledger, target)
+        roll_backs.check(ledger, target, roll_backs.record(ledger, target))
         self.batches.on_roll_back(plan)
 
     def _follow_versions(self, command: c.Command) -> None:

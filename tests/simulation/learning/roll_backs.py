@@ -2,27 +2,42 @@
 
 from __future__ import annotations
 
-from tests.simulation.learning.ledger import LIVE, Ledger, RollBack, Version
+from itertools import dropwhile
+
+from tests.simulation.learning.ledger import LIVE, WITHDRAWN, Ledger, RollBack, Version
 from tests.simulation.world import Violation
 
 
-def record(ledger: Ledger, target: Version) -> None:
-    """The user rejects all later versions of the name, and takes back what earlier roll-backs held against the target.
+def record(ledger: Ledger, target: Version) -> set[Version]:
+    """Returns the later versions of the name, which the user rejects. What was held against the target is accepted.
 
     A roll-back goes to a point in the history of its name, so to accept a version is to accept those before it. To undo
-    a roll-back also rejects again what that one had accepted, unless the target needs it."""
+    a roll-back may also take again what that one had accepted, and must then take its descendants too."""
     accepted, repeated = [], []
-    for earlier in ledger.roll_backs:
-        if last := max((version.number for version in earlier.rejected & target.ancestry), default=0):
-            accepted.append({version for version in earlier.rejected if version.number <= last})
-            earlier.rejected.difference_update(accepted[-1])
-            repeated += [RollBack(set(line), []) for line in earlier.accepted if line.isdisjoint(target.ancestry)]
+    highest = {version.name: version.number for version in sorted(target.ancestry, key=lambda one: one.number)}
+    for earlier in dropwhile(lambda earlier: earlier.rejected.isdisjoint(target.ancestry), ledger.roll_backs):
+        if again := {version for version in earlier.rejected if version.number <= highest.get(version.name, 0)}:
+            accepted.append(again)
+            earlier.rejected.difference_update(again)
+            lines = [line for line in earlier.accepted if line.isdisjoint(target.ancestry)]
+            ledger.left_behind.update(*(line for line in lines if not any(_is_stored(version) for version in line)))
+            repeated += [RollBack(set(line), []) for line in lines if _was_taken(line)]
     later = {version for version in ledger.history[target.name].values() if version.number > target.number}
-    ledger.roll_backs += [*repeated, RollBack(later, accepted)]
+    ledger.roll_backs += [RollBack(later, accepted), *repeated]
     ledger.rejected = set().union(*(roll_back.rejected for roll_back in ledger.roll_backs))
+    return later
 
 
-def check(ledger: Ledger, target: Version) -> None:
+def _is_stored(version: Version) -> bool:
+    return version.state in (LIVE, WITHDRAWN)
+
+
+def _was_taken(line: set[Version]) -> bool:
+    states = {version.state for version in line}
+    return WITHDRAWN in states and LIVE not in states
+
+
+def check(ledger: Ledger, target: Version, later: set[Version]) -> None:
     """After the ledger has followed the whole entry."""
     if ledger.newest(target.name) is not target:
         raise Violation("roll-back", f"{ledger.newest(target.name)} is the newest after a roll-back to {target}")
@@ -34,5 +49,5 @@ def check(ledger: Ledger, target: Version) -> None:
             raise Violation("withdrawn without cause", f"{version}, after a roll-back to {target}")
     for job in ledger.unfinished.values():
         has_files = job.started or not any(given.form for given in job.inputs.values())  # a rerun fails at its start
-        if has_files and (bad := ledger.roll_backs[-1].rejected.intersection(job.ancestry)):
+        if has_files and (bad := later.intersection(job.ancestry)):
             raise Violation("not cancelled", f"{job} descends from {min(bad, key=repr)}")
