@@ -45,10 +45,11 @@ def losses(run: RunStatement, old: KeepRules, new: KeepRules) -> Losses:
         return found
     new = new._replace(numbers=old.numbers, definitions=old.definitions) if old.definitions else new
     doomed = list(_doomed(run, old))
-    versions_before = {version for _, versions, _ in doomed for version in versions}
+    by_any = {version for _, versions, _ in doomed for version in versions}
+    by_kinds = {version for kind, versions, _ in doomed if kind for version in versions}  # an upload may never come
     jobs_before = {job for _, _, jobs in doomed for job in jobs}
     for kind, versions, jobs in _doomed(run, new):
-        lost = Counter(name for name, _ in set(versions) - versions_before)
+        lost = Counter(name for name, _ in set(versions) - (by_kinds if kind else by_any))
         ((results,),) = run(_WITH_OUTPUTS, (json.dumps(sorted(set(jobs) - jobs_before)),)).fetchall()
         found.versions.update(lost)
         found.results.update({kind: results} if results else {})

@@ -230,6 +230,15 @@ async def test_renamed_kinds_take_over_their_versions_and_positions_also_after_a
     assert await fleet.why("infer") == "0 of 1 new versions of uploads"
 
 
+async def test_smaller_keep_is_rejected_although_another_upload_would_delete_the_same(fleet):
+    await fleet.define(INFERENCE + playing(9).removeprefix("kinds:\n"))
+    await play(fleet, *"abcd")
+    fleet.put("uploads", "by hand", keep=1)
+    fleet.run(await fleet.next("infer"))
+    with pytest.raises(Refused, match="would delete 2 versions"):
+        await fleet.define(INFERENCE + playing(2).removeprefix("kinds:\n"))
+
+
 async def test_revert_across_a_renaming_whose_alias_is_gone_never_lowers_keep(fleet):
     await fleet.define(playing(2))
     await fleet.define(playing(9).replace("play: {", "act: {aliases: [play], "))
