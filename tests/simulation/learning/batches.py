@@ -33,7 +33,7 @@ class Batches:
         for other, told in self._told.items():
             done |= told if other == series or series.continues(other) else set()
         for use in self._uses_of(series, name):
-            if use.made is None or use.made.state == DROPPED or use.made.ancestry.isdisjoint(self._ledger.rejected):
+            if not (_still_matters(use.made) and self._ledger.rejected_among(use.made.ancestry)):
                 done |= use.batches
                 if use.series != series:  # it continues where that series has stopped
                     first = max([first, *(batch.number for batch in use.batches)])
@@ -82,6 +82,9 @@ class Batches:
         """A kind that now reads another window than ``@new`` does not return."""
         kinds = self._ledger.definition.kinds.values()
         others = {kind.name for kind in kinds if not any(text.endswith("@new") for text in kind.inputs.values())}
+        for made in self._ledger.stored.values():  # nor need a series repeat what its scheduled jobs have learned
+            if made.state == LIVE and made.series and not made.job.trigger:
+                self._told[made.series].update(made.job.read())
         for uses in self._uses.values():
             uses[:] = [use._replace(made=None) if use.series.kind in others else use for use in uses]
         for rewind in plan["rewound"]:
@@ -103,6 +106,13 @@ class Batches:
             is_of_series = other.series and (other.series == job.series or job.series.continues(other.series))
             if is_of_series and other.job is not job and (twice := batches & _new_batches(other.job)):
                 raise Violation("used twice", f"{min(twice, key=repr)} went into {other} and into {version}")
+
+
+def _still_matters(made: Version | None) -> bool:
+    """False if it was gone before a roll-back could take it, unless a model has continued from it."""
+    if made is None or made.state == DROPPED:
+        return False
+    return made.state != TRIMMED or made.job.predecessor(made.name) is not None
 
 
 def _new_batches(job: Job) -> set[Version]:

@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from coordination.jobs.values import publish_if
 from coordination.leader import keeper, wanted_rules
-from coordination.leader.auto_submit import population
 from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.queue import pruning
 from coordination.queue.tables.files import FileTable
@@ -85,13 +83,9 @@ def sees_no_losses(*_):
     return keep_changes.Losses(Counter(), Counter(), set())
 
 
-def forgets_unfinished_jobs(self, run, real=Tracking.__init__):
-    real(self, run)
+def forgets_unfinished_jobs(self, *args, real=Tracking.__init__):
+    real(self, *args)
     self.unfinished.clear()
-
-
-def delays_without_end(state, rule, force, real=population.wait_of):
-    return real(replace(state, since_failed=0.0), rule, force)
 
 
 def trims_only_jobs(*args, real=keeping.surplus):
@@ -106,7 +100,7 @@ BUGS = {
     # Promotions:
     "falls_back_to_metrics": Bug(publish_if, "unmet", falls_back_to_metrics, "^loser promoted"),
     "accepts_percentages": Bug(publish_if, "_is_rate", lambda _: False, "^loser promoted"),
-    "needs_more_than_threshold": Bug(publish_if, "unmet", needs_more_than_threshold, "^winner lost"),
+    "needs_more_than_threshold": Bug(publish_if, "unmet", needs_more_than_threshold, "^winner lost", seed=4),
     "ignores_newer_versions": Bug(stale_starts, "why_stale", ignores_newer_versions, "^generation replaced"),
     "reuses_numbers": Bug(FileTable, "next_number", lambda self, name: self.newest(name).version + 1, "^number"),
     # Batches:
@@ -130,11 +124,11 @@ BUGS = {
     "inherits_only_parents": Bug(descent, "of_versions", inherits_only_parents, "^descendant survives"),
     "ignores_from": Bug(descent, "of_jobs", lambda *_: [], "^descendant survives|^roll-back undone"),
     "rewinds_no_reader": Bug(RollBack, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
-    "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^descendant survives"),
+    "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^roll-back: ", seed=1),
     "restores_nothing": Bug(RollBack, "_restoration", lambda _: {}, "^roll-back: "),
     "empties_names": Bug(RollBack, "_emptied_names", lambda _: [], "^emptied"),
     # Liveness and growth:
-    "delays_without_end": Bug(population, "wait_of", delays_without_end, "^stalled"),
+    "counts_no_version": Bug(series, "count_unused", lambda *_, **__: 0, "^stalled"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),
     "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held"),
     "leaves_rows": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"job_descent"}), "^growth"),
