@@ -53,8 +53,11 @@ class Deadlines:
         for batch in self._backlog():
             self._world.note("producer held")
             yield "backlog", batch
-        yield from (("not deleted", version) for version in self._surplus() if not self._retention.hold_on(version))
         ledger = self._ledger
+        awaited = {id for job in ledger.unfinished.values() for id in job.sources}
+        for version in self._surplus():
+            if not (self._retention.hold_on(version) or (version.job and version.job.id in awaited)):
+                yield "not deleted", version
         makers = {version.job for version in ledger.stored.values()}
         others = (job for job in ledger.recorded.values() if job.outcome and job not in makers)
         for series, jobs in Counter(job.series for job in others if not ledger.is_pinned(job)).items():

@@ -61,6 +61,7 @@ class Job:
     started: int = 0  # the index of the entry that has first claimed it
     newest_at_start: Version | None = None  # of the name that it publishes
     offered: dict[str, set[Version]] = field(default_factory=dict)  # by name of its trigger: the batches it stands for
+    sources: tuple[str, ...] = ()  # the jobs and arrays in its `from`
     has_missed: bool = False  # some batches were deleted before it could read them
     ancestry: set[Version] = field(default_factory=set)  # what it has read, and the versions that its outputs became
 

@@ -94,6 +94,7 @@ class Oracle:
         spec = json.loads(stored)
         by, wanted = spec["user"].split()[0], choices.as_submitted(self._ledger, spec.get("inputs", {}))
         job = Job(id, first_name(name), wanted, spec.get("publish"), spec.get("publish_if"))
+        job.sources = tuple(source["job"] for source in spec.get("from", {}).values())
         job.inherit(job.read())
         if by != "operator":
             kind = self._ledger.revisions[int(spec["env"][REVISION])].kinds[job.kind]
