@@ -47,6 +47,12 @@ _BEYOND = (
     "UNION SELECT name, version, ancestors FROM version_facts CROSS JOIN files USING (name, version) "
     "WHERE ancestors ->> :path > :last AND ancestors ->> :path <= :highest AND name <> :name"
 )
+_READS_LATER = "ancestors ->> :path > :highest AND coalesce(ancestors ->> :own_path, 0) <= :last"
+_LATER_READERS = (
+    f"SELECT 1 FROM version_facts CROSS JOIN files USING (name, version) WHERE {_READS_LATER} "
+    "AND NOT (name = :name AND version > :last) UNION ALL "
+    f"SELECT 1 FROM job_descent WHERE known_cuts >= :n AND {_READS_LATER} LIMIT 1"
+)
 _CHILDREN = "SELECT name, version FROM version_facts CROSS JOIN files USING (name, version) WHERE ancestors ->> ? = ?"
 _SPEC = "CAST(j.spec AS TEXT)"
 _UNFINISHED_JOBS = (
@@ -61,6 +67,14 @@ _PUBLISHES_WITH_OLD_CODE = (
     "coalesce((SELECT digest FROM streaks WHERE type = 'kind' AND name = j.kind), '')"
 )
 _PINNED = f"SELECT version FROM version_holds WHERE name = ? AND tag = '{PIN}' AND version BETWEEN ? AND ? ORDER BY 1"
+# Its @new was chosen while one of these versions was withdrawn, so its completion would skip that version.
+_PASSES_OVER = (
+    "j.seq IN (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '') "
+    f"AND EXISTS (SELECT 1 FROM json_each({_SPEC}, '$.inputs') i, json_each(?) v "
+    f"WHERE i.value ->> 'choice' = '{choices.NEW}' AND i.value ->> 'name' = v.value ->> 0 "
+    "AND v.value ->> 1 < i.value ->> 'version' "
+    f"""AND v.value ->> 1 > {_SPEC} ->> ('$.{MARK}.uses."' || (v.value ->> 0) || '"[0]'))"""
+)
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
 ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
 
@@ -126,6 +140,8 @@ class RollBack:
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
         self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
+        self._lost = _grouped((self._series_of(found, "lineage"), found) for found in self._withdrawn)
+        self._regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
         self._positions = dict(self._new_positions())
 
     def _refusal(self, name: str) -> Refused | None:
@@ -161,7 +177,16 @@ class RollBack:
         for opened in self._opened:
             ((ranges,),) = self._run("SELECT reopened FROM cuts WHERE n = ?", (opened.n,)).fetchall()
             cuts = (Cut(0, *range_of_name) for range_of_name in json.loads(ranges))
-            yield from (cut for cut in cuts if not cut.takes(self._target.highest) and not self._refusal(cut.name))
+            for cut in cuts:
+                if not (cut.takes(self._target.highest) or self._refusal(cut.name) or self._may_be_mixed(cut, opened)):
+                    yield cut
+
+    def _may_be_mixed(self, line: Cut, restoration: Cut) -> bool:
+        """Whether a surviving version or job may have read a restored line together with later versions of its name.
+        Only its highest ancestor is recorded, so the line must then stay."""
+        values = {"path": _path(line.name), "highest": line.highest, "n": restoration.n}
+        values |= {"own_path": _path(self._command.name), "name": self._command.name, "last": self._command.version}
+        return bool(self._run(_LATER_READERS, values).fetchall())
 
     def _restoration(self) -> dict[VersionId, int]:
         """The withdrawn versions that no cut takes any more, each with the cut that had withdrawn it."""
@@ -190,6 +215,7 @@ class RollBack:
         of a loop is repeated as a whole, so all its jobs go with one."""
         names = (json.dumps(list(_by_name(self._withdrawn))),)
         found = {*self._jobs(_PUBLISHES_WITH_OLD_CODE, names)}
+        found.update(self._jobs(_PASSES_OVER, (json.dumps(list(self._restored)),)) if self._restored else ())
         for cut in self._cuts:
             found.update(self._jobs_and_arrays(_IS_BEYOND, (_path(cut.name), cut.last + 1, cut.highest)))
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
@@ -212,16 +238,18 @@ class RollBack:
     def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
         """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
         to the last version that its surviving publications have read."""
-        losing = _grouped((self._series_of(found, "lineage"), found) for found in self._withdrawn)
-        regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
         for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if (key in losing or key in regained) and _reads_new(self._rules, kind, name):
-                published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
-                surviving = {*published, *regained.get(key, ())}.difference(self._withdrawn)
-                ends = (last for found in surviving for _, last in self._read_by(found, name))
-                last = max(ends, default=0) if surviving else self._last_unaffected(losing[key], name)
-                if (last < used and key in losing) or (last > used and key in regained):
+            if (key in self._lost or key in self._regained) and _may_read_new(self._rules, kind, name, key):
+                if surviving := self._surviving(key):
+                    last = max(self._read_by(surviving, name), default=0)
+                else:
+                    last = self._last_unaffected(self._lost[key], name)
+                if (last < used and key in self._lost) or (last > used and key in self._regained):
                     yield (kind, name, key), last
+
+    def _surviving(self, key: str) -> set[VersionId]:
+        published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
+        return {*published, *self._regained.get(key, ())}.difference(self._withdrawn)
 
     def _series_of(self, version: VersionId, table: str) -> str:
         rows = self._run(f"SELECT series FROM {table} WHERE name = ? AND version = ?", version).fetchall()
@@ -232,35 +260,54 @@ class RollBack:
         unless it is a trainer, which has lost all that it learned."""
         if name != self._command.name or any(found[0] in self._beyond[found] for found in withdrawn):
             return 0
-        starts = (first - 1 for found in withdrawn for first, _ in self._read_by(found, name))
-        return min([self._command.version, *starts])
+        return min([self._command.version, *(read - 1 for read in self._read_by(withdrawn, name))])
 
-    def _read_by(self, version: VersionId, name: str) -> list[choices.Range]:
-        made = lineage.of_version(self._run, *version)
-        texts = (read["versions"] for read in (made["made_from"] if made else ()) if read.get("name") == name)
-        return [versions for text in texts for versions in choices.ranges_of(text)]
+    def _read_by(self, publications: Iterable[VersionId], name: str) -> set[int]:
+        records = filter(None, (lineage.of_version(self._run, *found) for found in publications))
+        texts = (read["versions"] for made in records for read in made["made_from"] if read.get("name") == name)
+        return {n for text in texts for first, last in choices.ranges_of(text) for n in range(first, last + 1)}
 
     def _rewinds(self) -> Iterator[Rewind]:
-        """A reader misses what `keep` has deleted, and restored versions that it passed while they were away."""
-        restored = _by_name(self._restored)
-        earlier = {n: json.loads(text) for n, text in self._run("SELECT n, positions FROM cuts", ()).fetchall()}
-        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if not _reads_new(self._rules, kind, name):
-                continue
-            position = self._positions.get((kind, name, key), used)
-            passed = [
-                version
-                for version in restored.get(name, ())
-                if earlier[self._restored[name, version]].get(f"{name} {key}", 0) < version <= position
-            ]
-            if position != used or passed:
+        """A reader misses what `keep` has deleted after its position, and what it has passed in vain."""
+        for series_key, name, rows in self._readers_of_new():
+            after = (self._positions.get((kind, name, key), used) for (kind, key), used in rows.items())
+            position, before = max(after, default=0), max(rows.values(), default=0)
+            passed = self._passed(name, [key for _, key in rows], before, position)
+            if position != before or passed:
                 missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
-                yield {
-                    "series": key,
-                    "name": name,
-                    "used": position,
-                    "missing": shortened(choices.ranges_text(missing)),
-                }
+                text = shortened(choices.ranges_text(missing))
+                yield {"series": series_key, "name": name, "used": position, "missing": text}
+
+    def _readers_of_new(self) -> Iterator[tuple[str, str, Mapping[tuple[str, str], int]]]:
+        """The key of each, with the name that it reads and its `series.positions`. Some have left the definition."""
+        readers = [(reader, name) for name, of_name in sorted(self._rules.readers.items()) for reader in of_name]
+        stored = self._run("SELECT kind, name, series, params FROM used_versions", ()).fetchall()
+        others = [
+            (JobSeries(kind, tuple(sorted(json.loads(params).items()))), name)
+            for kind, name, key, params in stored
+            if _may_read_new(self._rules, kind, name, key)
+        ]
+        seen = set[tuple[str, str]]()
+        for n, (reader, name) in enumerate((*readers, *others)):
+            if n < len(readers) or (name, reader.key) not in seen:
+                rows = series.positions(self._run, reader, name, self._rules.former_names)
+                seen.update((name, key) for _, key in rows)
+                yield reader.key, name, rows
+
+    def _passed(self, name: str, keys: Sequence[str], before: int, position: int) -> list[int]:
+        """The versions up to a reader's new `position` that none of its surviving publications has read. They are
+        restored, or went into a withdrawn publication, or lie after its position `before`."""
+        restored = {version: cut for (of, version), cut in self._restored.items() if of == name}
+        cuts = self._run("SELECT n, positions FROM cuts", ()).fetchall() if restored else ()
+        earlier = {n: max((json.loads(text).get(f"{name} {key}", 0) for key in keys), default=0) for n, text in cuts}
+        found = {version for version, cut in restored.items() if version > earlier[cut]}
+        found |= self._read_by((lost for key in keys for lost in self._lost.get(key, ())), name)
+        found.update(self._numbers(name, before, position))
+        if not (found := {version for version in found if version <= position}):
+            return []
+        dropped = self._run("SELECT version FROM dropped_versions WHERE name = ?", (name,)).fetchall()
+        gone = {version for (version,) in dropped}.union(_by_name(self._withdrawn).get(name, ())) - restored.keys()
+        return sorted(found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name))
 
     # -- the outcome ---------------------------------------------------------------------------------------------------
 
@@ -291,6 +338,8 @@ class RollBack:
     def carry_out(self, files: FileTable, now_ms: int) -> None:
         """The caller cancels the jobs."""
         run = self._run
+        for row, used in self._positions.items():
+            run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
         positions = dict(run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
         n, *_ = [descent.add_cut(run, cut) for cut in self._cuts]
         reopened = json.dumps([cut[1:] for cut in self._opened])
@@ -301,8 +350,6 @@ class RollBack:
             _withdraw(run, found, self._series_of(found, "lineage"), n, now_ms)
         for found in self._restored:
             _restore(run, files, found)
-        for row, used in self._positions.items():
-            run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
 
 
 def _withdraw(run: RunStatement, version: VersionId, key: str, cut: int, now_ms: int) -> None:
@@ -327,9 +374,12 @@ def _restore(run: RunStatement, files: FileTable, version: VersionId) -> None:
         run(f"DELETE FROM {table} {is_version}", version)
 
 
-def _reads_new(rules: KeepRules, kind: str, name: str) -> bool:
-    readers: Sequence[JobSeries] = rules.readers.get(name, ())
-    return any(kind in (reader.kind, *rules.former_names.get(reader.kind, ())) for reader in readers)
+def _may_read_new(rules: KeepRules, kind: str, name: str, key: str) -> bool:
+    """A series that has left the definition counts too, because an operator may remove a trainer during a roll-back."""
+    present = keep_rules.all_names(rules.former_names, kind)[0]
+    reads = {(of, reader.key) for of, readers in rules.readers.items() for reader in readers if reader.kind == present}
+    is_other_variant = bool(reads) and all(other != present + key.removeprefix(kind) for _, other in reads)
+    return present not in rules.keeps or is_other_variant or any(of == name for of, _ in reads)
 
 
 # -- drops -------------------------------------------------------------------------------------------------------------
