@@ -2648,7 +2648,7 @@ FAULTS: dict[str, Fault] = {
     "a smaller keep deletes versions unasked": Fault(
         "d39459778",
         "coordination/leader/definitions/applying.py",
-        "if losses.kinds and not may_delete:",
+        "if losses and not may_delete:",
         "if False:",
         "tests/unit/coordination/leader/series/test_holds.py::test_smaller_keep_is_rejected_unless_the_request_allows_its_deletions",
     ),

@@ -1,8 +1,8 @@
 """Takes versions away at a user's request: by a roll-back, which can be undone, or by a drop, which cannot.
 
 The invariant: after a roll-back, nothing that descends from a withdrawn version is chosen again, unless it belongs to
-another user. One entry withdraws the versions, cancels their readers and rewinds the readers of ``@new``, so a trainer
-cannot outrun it. `descent` stops the jobs that it may not cancel from publishing.
+another user. One entry withdraws the versions, cancels their readers and rewinds the readers of ``@new``
+(`rewinding`), so a trainer cannot outrun it. `descent` keeps the jobs that it may not cancel from publishing.
 
 A withdrawn version moves to a table of its own, which no input, trigger or `keep` reads. Rolling back to such a version
 moves the cuts that took it just far enough to leave it. That restores its ancestors, and whatever else only they took.
@@ -14,14 +14,13 @@ Undoing such a restoration cuts the restored line off again.
 from __future__ import annotations
 
 import json
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, NamedTuple, TypeVar
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Annotated, NamedTuple
 
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
-from coordination.jobs.series import MARK, JobSeries
+from coordination.jobs.series import MARK
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue import commands as c
@@ -29,16 +28,14 @@ from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
 from coordination.queue.tables.files import FileTable, Version
-from coordination.queue.versions import descent, gaps, keep_rules, series
+from coordination.queue.versions import descent, keep_rules, series
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.descent import Cut
-from coordination.queue.versions.keep_rules import KeepRules
 from coordination.queue.versions.keeping import PIN
+from coordination.queue.versions.rewinding import Rewind, Rewinding, VersionId, by_name, numbers_of, series_of
 from coordination.responses import says
 from coordination.wording import few
 
-T = TypeVar("T")
-VersionId = tuple[str, int]
 MOST_LISTED_JOBS = 1_000
 _COLUMNS = ", ".join(Version._fields)
 _ANCESTORS = "coalesce((SELECT ancestors FROM version_facts a WHERE a.name = f.name AND a.version = f.version), '{}')"
@@ -77,15 +74,6 @@ _PASSES_OVER = (
 )
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
 ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
-
-
-class Rewind(TypedDict):
-    """A reader of `@new` whose position has changed."""
-
-    series: str
-    name: str
-    used: Annotated[int, says("the last version that now counts as used")]
-    missing: Annotated[str, says("versions that it will not get, such as `3-7+9`; empty: none")]
 
 
 class RollBackPlan(TypedDict):
@@ -140,9 +128,8 @@ class RollBack:
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
         self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
-        self._lost = _grouped((self._series_of(found, "lineage"), found) for found in self._withdrawn)
-        self._regained = _grouped((self._series_of(found, "withdrawn_versions"), found) for found in self._restored)
-        self._positions = dict(self._new_positions())
+        withdrawn = {found: self._beyond[found] for found in self._withdrawn}
+        self._rewinding = Rewinding(run, self._rules, (name, version), withdrawn, self._restored)
 
     def _refusal(self, name: str) -> Refused | None:
         return self._files.refusal(name, self._command.user, only_own=self._command.only_own)
@@ -154,12 +141,8 @@ class RollBack:
         if refused := self._refusal(name):
             raise refused
         if not self._files.has(name, version):
-            present = shortened(choices.ranges_text(choices.as_ranges(self._numbers(name)))) or "none"
+            present = shortened(choices.ranges_text(choices.as_ranges(numbers_of(self._run, name)))) or "none"
             raise Refused(404, f"{name} has no version {version}; those that exist are {present}", field="version")
-
-    def _numbers(self, name: str, after: int = 0, last: int = series.NO_LIMIT) -> list[int]:
-        query = "SELECT version FROM files WHERE name = ? AND version > ? AND version <= ? ORDER BY version"
-        return [version for (version,) in self._run(query, (name, after, last)).fetchall()]
 
     def _cuts_to_open(self) -> list[Cut]:
         """The parts of cuts that must go to leave a withdrawn target and its ancestors."""
@@ -201,9 +184,9 @@ class RollBack:
         return restored
 
     def _emptied_names(self) -> list[str]:
-        restored = _by_name(self._restored)
-        lost = _by_name(self._withdrawn)
-        emptied = [name for name in lost if name not in restored and self._numbers(name) == lost[name]]
+        restored = by_name(self._restored)
+        lost = by_name(self._withdrawn)
+        emptied = [name for name in lost if name not in restored and numbers_of(self._run, name) == lost[name]]
         if (continued := [name for name in emptied if name in self._rules.continued]) and not self._command.may_empty:
             problem = f"that would withdraw every version of {few(continued)}, from which a trainer continues"
             raise Refused(409, f"{problem}; {ALLOW_EMPTY}", field="version")
@@ -213,7 +196,7 @@ class RollBack:
         """The newest first, so that none is cancelled merely as the dependent of another. They include the populator's
         jobs that would publish a withdrawn name with replaced code, which may be the code that spoiled it. An iteration
         of a loop is repeated as a whole, so all its jobs go with one."""
-        names = (json.dumps(list(_by_name(self._withdrawn))),)
+        names = (json.dumps(list(by_name(self._withdrawn))),)
         found = {*self._jobs(_PUBLISHES_WITH_OLD_CODE, names)}
         found.update(self._jobs(_PASSES_OVER, (json.dumps(list(self._restored)),)) if self._restored else ())
         for cut in self._cuts:
@@ -233,82 +216,6 @@ class RollBack:
             spec = specs.of_template(template)
             yield Reader(seq, id, group, spec.get("user") or "", bool(spec.get("recurring")))
 
-    # -- readers of @new -----------------------------------------------------------------------------------------------
-
-    def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
-        """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
-        to the last version that its surviving publications have read."""
-        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if (key in self._lost or key in self._regained) and _may_read_new(self._rules, kind, name, key):
-                if surviving := self._surviving(key):
-                    last = max(self._read_by(surviving, name), default=0)
-                else:
-                    last = self._last_unaffected(self._lost[key], name)
-                if (last < used and key in self._lost) or (last > used and key in self._regained):
-                    yield (kind, name, key), last
-
-    def _surviving(self, key: str) -> set[VersionId]:
-        published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
-        return {*published, *self._regained.get(key, ())}.difference(self._withdrawn)
-
-    def _series_of(self, version: VersionId, table: str) -> str:
-        rows = self._run(f"SELECT series FROM {table} WHERE name = ? AND version = ?", version).fetchall()
-        return str(rows[0][0]) if rows else ""
-
-    def _last_unaffected(self, withdrawn: Sequence[VersionId], name: str) -> int:
-        """For a series whose other publications `keep` has deleted. It need not repeat the work from before the target,
-        unless it is a trainer, which has lost all that it learned."""
-        if name != self._command.name or any(found[0] in self._beyond[found] for found in withdrawn):
-            return 0
-        return min([self._command.version, *(read - 1 for read in self._read_by(withdrawn, name))])
-
-    def _read_by(self, publications: Iterable[VersionId], name: str) -> set[int]:
-        records = filter(None, (lineage.of_version(self._run, *found) for found in publications))
-        texts = (read["versions"] for made in records for read in made["made_from"] if read.get("name") == name)
-        return {n for text in texts for first, last in choices.ranges_of(text) for n in range(first, last + 1)}
-
-    def _rewinds(self) -> Iterator[Rewind]:
-        """A reader misses what `keep` has deleted after its position, and what it has passed in vain."""
-        for series_key, name, rows in self._readers_of_new():
-            after = (self._positions.get((kind, name, key), used) for (kind, key), used in rows.items())
-            position, before = max(after, default=0), max(rows.values(), default=0)
-            passed = self._passed(name, [key for _, key in rows], before, position)
-            if position != before or passed:
-                missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
-                text = shortened(choices.ranges_text(missing))
-                yield {"series": series_key, "name": name, "used": position, "missing": text}
-
-    def _readers_of_new(self) -> Iterator[tuple[str, str, Mapping[tuple[str, str], int]]]:
-        """The key of each, with the name that it reads and its `series.positions`. Some have left the definition."""
-        readers = [(reader, name) for name, of_name in sorted(self._rules.readers.items()) for reader in of_name]
-        stored = self._run("SELECT kind, name, series, params FROM used_versions", ()).fetchall()
-        others = [
-            (JobSeries(kind, tuple(sorted(json.loads(params).items()))), name)
-            for kind, name, key, params in stored
-            if _may_read_new(self._rules, kind, name, key)
-        ]
-        seen = set[tuple[str, str]]()
-        for n, (reader, name) in enumerate((*readers, *others)):
-            if n < len(readers) or (name, reader.key) not in seen:
-                rows = series.positions(self._run, reader, name, self._rules.former_names)
-                seen.update((name, key) for _, key in rows)
-                yield reader.key, name, rows
-
-    def _passed(self, name: str, keys: Sequence[str], before: int, position: int) -> list[int]:
-        """The versions up to a reader's new `position` that none of its surviving publications has read. They are
-        restored, or went into a withdrawn publication, or lie after its position `before`."""
-        restored = {version: cut for (of, version), cut in self._restored.items() if of == name}
-        cuts = self._run("SELECT n, positions FROM cuts", ()).fetchall() if restored else ()
-        earlier = {n: max((json.loads(text).get(f"{name} {key}", 0) for key in keys), default=0) for n, text in cuts}
-        found = {version for version, cut in restored.items() if version > earlier[cut]}
-        found |= self._read_by((lost for key in keys for lost in self._lost.get(key, ())), name)
-        found.update(self._numbers(name, before, position))
-        if not (found := {version for version in found if version <= position}):
-            return []
-        dropped = self._run("SELECT version FROM dropped_versions WHERE name = ?", (name,)).fetchall()
-        gone = {version for (version,) in dropped}.union(_by_name(self._withdrawn).get(name, ())) - restored.keys()
-        return sorted(found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name))
-
     # -- the outcome ---------------------------------------------------------------------------------------------------
 
     def _surviving_sources(self) -> list[VersionId]:
@@ -316,7 +223,7 @@ class RollBack:
         sources = (
             (name, version)
             for name, last in highest.items()
-            for version in self._numbers(name, self._target.highest.get(name, 0), last)
+            for version in numbers_of(self._run, name, self._target.highest.get(name, 0), last)
         )
         return [found for found in sources if found not in self._beyond]
 
@@ -329,7 +236,7 @@ class RollBack:
             "emptied": self._emptied,
             "cancelled": [job.id for job in self.cancelled[:MOST_LISTED_JOBS]],
             "cancelled_count": len(self.cancelled),
-            "rewound": list(self._rewinds()),
+            "rewound": list(self._rewinding.rewinds()),
             "surviving_sources": _in_words(self._surviving_sources()),
             "versions_of_others": _in_words(self._beyond.keys() - self._withdrawn),
             "jobs_of_others": self._spared[:MOST_LISTED_JOBS],
@@ -338,16 +245,14 @@ class RollBack:
     def carry_out(self, files: FileTable, now_ms: int) -> None:
         """The caller cancels the jobs."""
         run = self._run
-        for row, used in self._positions.items():
-            run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
-        positions = dict(run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
+        positions = self._rewinding.carry_out()
         n, *_ = [descent.add_cut(run, cut) for cut in self._cuts]
         reopened = json.dumps([cut[1:] for cut in self._opened])
         run("UPDATE cuts SET positions = ?, reopened = ? WHERE n = ?", (json.dumps(positions), reopened, n))
         for cut in self._opened:
             run("UPDATE cuts SET last = ? WHERE n = ?", (cut.highest, cut.n))
         for found in self._withdrawn:
-            _withdraw(run, found, self._series_of(found, "lineage"), n, now_ms)
+            _withdraw(run, found, series_of(run, found, "lineage"), n, now_ms)
         for found in self._restored:
             _restore(run, files, found)
 
@@ -372,14 +277,6 @@ def _restore(run: RunStatement, files: FileTable, version: VersionId) -> None:
     run(f"UPDATE lineage SET series = ? {is_version}", (key, *version))
     for table in ("withdrawn_versions", "dropped_versions"):
         run(f"DELETE FROM {table} {is_version}", version)
-
-
-def _may_read_new(rules: KeepRules, kind: str, name: str, key: str) -> bool:
-    """A series that has left the definition counts too, because an operator may remove a trainer during a roll-back."""
-    present = keep_rules.all_names(rules.former_names, kind)[0]
-    reads = {(of, reader.key) for of, readers in rules.readers.items() for reader in readers if reader.kind == present}
-    is_other_variant = bool(reads) and all(other != present + key.removeprefix(kind) for _, other in reads)
-    return present not in rules.keeps or is_other_variant or any(of == name for of, _ in reads)
 
 
 # -- drops -------------------------------------------------------------------------------------------------------------
@@ -432,17 +329,6 @@ def _path(name: str) -> str:
     return f'$."{name}"'
 
 
-def _grouped(pairs: Iterable[tuple[str, T]]) -> Mapping[str, list[T]]:
-    groups = defaultdict(list)
-    for key, value in pairs:
-        groups[key].append(value)
-    return dict(groups)
-
-
-def _by_name(versions: Iterable[VersionId]) -> Mapping[str, list[int]]:
-    return _grouped(sorted(versions))
-
-
 def _in_words(versions: Iterable[VersionId]) -> list[str]:
     """Such as ``["best@4-6", "games@51-60+62"]``."""
-    return [f"{name}@{choices.ranges_text(choices.as_ranges(of))}" for name, of in _by_name(versions).items()]
+    return [f"{name}@{choices.ranges_text(choices.as_ranges(of))}" for name, of in by_name(versions).items()]
