@@ -31,12 +31,12 @@ def test_guide_makes_both_sizes_learn_and_its_roll_back_lasts():
         def read_by(version):
             return {read["name"]: read["versions"] for read in version["made_by"]["made_from"]}
 
+        start = int(read_by(eventually(lambda: versions("best-9"))[-1])["net-9"])
+        operator.post(f"/files/net-9@{start}/tags", pinned=True)
         eventually(lambda: len(versions("best-9")) >= 2 and versions("best-13"))
         *_, bad, good = versions("best-9")
         assert read_by(bad)["best-9"] == str(good["version"])
 
-        start = int(read_by(good)["net-9"])
-        operator.post(f"/files/net-9@{start}/tags", {"pinned": True})
         last = versions("net-9")[0]["version"]
         operator.type(roll_back.replace("net-9 6", f"net-9 {start}"))
 
