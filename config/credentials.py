@@ -8,7 +8,7 @@ one is a guess, so only values that `may_be_masked` are masked in what a job pri
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from urllib.parse import unquote
 
 from config.urls import with_passwords_replaced
@@ -72,6 +72,19 @@ def is_in_variable(variable: str, value: str) -> bool:
     if not _RANDOM.search(value):
         return False
     return bool((SUSPECT_NAME.search(variable) and _DIGIT.search(value)) or _KNOWN_TOKEN.fullmatch(value))
+
+
+def is_in_param(param: str, value: str, variables: Iterable[tuple[str, str]]) -> bool:
+    """Whether the value of a param is probably a credential, by the variables that have its placeholder."""
+    placeholder = f"{{{param}}}"
+    for variable, text in variables:
+        if placeholder in text:
+            is_named = is_in_variable(variable, value) and not may_be_setting(variable, value)
+            if is_named and (text == placeholder or may_be_masked(value)):
+                return True
+            if value in in_text(text.replace(placeholder, value)):
+                return True
+    return False
 
 
 def may_be_setting(variable: str, value: str) -> bool:

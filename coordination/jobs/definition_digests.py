@@ -44,7 +44,7 @@ def _by_kind(kinds: Kinds) -> dict[str, str]:
         for folder, fields in kinds.folders.items()
     }
     return {
-        name: _digest(name, kind.model_dump_json(exclude_unset=True), roots.get(kind.working_dir or "", ""))
+        name: _digest(name, kind.model_dump_json(exclude_unset=True), "".join(roots.get(at, "") for at in kind.folders))
         for name, kind in kinds.by_name.items()
     }
 

@@ -103,11 +103,11 @@ class DeclaredFields(StrictModel, defer_build=True):
         )
     )
     params: dict[ShortWord, Scalar] = job_field(
-        "values for `{name}` in the command",
+        "values for `{name}` in the command, `env` and `name`",
         dict,
         max_length=100,
         route=FieldRoute.WORKER_ALWAYS,
-        checked="the command of the kind uses them; whole numbers have at most 64 bits",
+        checked="the kind, `env` or `name` uses them; whole numbers have at most 64 bits",
         in_array=True,
         is_keyword=False,
         is_plain=True,

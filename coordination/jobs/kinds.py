@@ -7,18 +7,19 @@ add.
 from __future__ import annotations
 
 import difflib
-import math
 import os
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
-from itertools import islice, product
+from functools import cached_property
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import Field, create_model, model_validator
 
 from config import documents, typed, units
+from config.credentials import masked_text
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from coordination.jobs import fields, kind_programs
@@ -30,15 +31,18 @@ from coordination.jobs.schedules import Schedule
 from coordination.jobs.series import JobSeries
 from coordination.jobs.shell.params import Values, kept_as_text
 from coordination.jobs.training_loops import LoopName, TrainingLoop
-from coordination.jobs.values import choices, name_params
+from coordination.jobs.values import choices, grid_syntax, name_params
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.indexes import PLACEHOLDER
+from coordination.jobs.variants import Variants, Vary
+from coordination.wording import few
 
 FILE_NAME = "jobs.yaml"
 MAX_APPLIED_BYTES = 256 << 10  # an applied file is one entry of the journal
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 MAX_TRIGGERS = 1_000  # of one kind
+MAX_FOLDERS = 100  # of one kind
 MAX_KEPT = 100_000
 EXAMPLE = ["p2p-python", "-m", "examples.learner.fleet"]  # the program of the shipped kinds
 _OFFERED = {"working_dir", "requires", *kind_programs.FIELDS}
@@ -58,8 +62,10 @@ class Populate(StrictModel):
     )
     total: Whole | None = Field(None, ge=0, description="total number of jobs to submit; null: no limit")
     every_seconds: Number = Field(0.0, ge=0, description="minimum interval between two refills of this kind")
-    vary: dict[ShortWord, Annotated[list[Scalar], Field(min_length=1)]] = Field(
-        default_factory=dict, description="lists of param values, which successive jobs cycle through"
+    vary: Vary = Field(
+        default_factory=dict,
+        description="params that successive jobs cycle through: a list of values for each param, which gives every "
+        "combination, or a list of mappings, which gives only those",
     )
     seed_param: ShortWord | None = Field(None, description="param that gets a new integer in each job")
 
@@ -69,9 +75,6 @@ class Populate(StrictModel):
             raise ValueError("pending: is missing; give it or `after`")
         if self.after and "pending" in self.model_fields_set:
             raise ValueError("pending: cannot be combined with `after`, which never has two jobs at a time")
-        combinations = math.prod(len({*map(param_text, values)}) for values in self.vary.values())
-        if self.after and combinations > MAX_TRIGGERS:
-            raise ValueError(f"vary: has {combinations:,} combinations, and the limit with `after` is {MAX_TRIGGERS:,}")
         return self
 
 
@@ -92,13 +95,17 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         description="program and arguments; `{name}` is replaced by a param, and `${name}` stays unless it is a param",
     )
     working_dir: Annotated[Text, Field(min_length=1, max_length=4096)] | None = Field(
-        None, description="folder with the program, relative to this file; applying the file uploads it"
+        None,
+        description="folder with the program, relative to this file; applying the file uploads it, or with `{name}` "
+        "each folder that `params` and `populate.vary` name",
     )
     params: dict[ShortWord, Scalar] = Field(default_factory=dict, description="default values of the params")
     timeout_seconds: Annotated[Number, Field(gt=0, le=MAX_TIMEOUT_SECONDS)] | None = Field(
         None, description="time limit of one attempt; null: no limit"
     )
-    env: dict[str, Argument] = Field(default_factory=dict, description="environment variables")
+    env: dict[str, Argument] = Field(
+        default_factory=dict, description="environment variables; `{name}` is replaced if it is a param"
+    )
     prefer: Literal["gpus", "memory"] | None = Field(
         None, description="preferred nodes; gpus: those with GPUs; memory: those with the most memory"
     )
@@ -118,6 +125,46 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         outputs: list[str] = Field(default_factory=list)
         publish: str | None = None
         publish_if: object = None
+        name: str | None = None
+
+    @model_validator(mode="after")
+    def _has_valid_variants(self) -> Kind:
+        try:
+            count = self.variants.count
+        except ValueError as error:
+            raise typed.InvalidField(("populate", "vary"), str(error)) from None
+        if self.trigger and count > MAX_TRIGGERS:
+            problem = f"has {count:,} combinations, and the limit with `after` is {MAX_TRIGGERS:,}"
+            raise typed.InvalidField(("populate", "vary"), problem)
+        return self
+
+    @model_validator(mode="after")
+    def _has_valid_folders(self) -> Kind:
+        if self.populate is not None and self.populate.seed_param in self.params_of_folder:
+            raise ValueError("working_dir: cannot use the `seed_param`, whose values have no end; use `vary`")
+        if len(self.folders) > MAX_FOLDERS:
+            raise ValueError(f"working_dir: names more than {MAX_FOLDERS} folders, which is the limit")
+        for folder in self.folders:
+            if _ways_out(folder) != _ways_out(self.working_dir or ""):
+                raise ValueError(f"working_dir: a param must not lead out of its folder, as in {folder[:80]!r}")
+        return self
+
+    @cached_property
+    def variants(self) -> Variants:
+        """Without `vary` there is one, which has no params."""
+        return Variants(self.populate.vary if self.populate is not None else {}, self.params, self.params_of_names)
+
+    @cached_property
+    def folders(self) -> list[str]:
+        """Its `working_dir`, for each variant and for the defaults."""
+        if self.working_dir is None:
+            return []
+        of_defaults: list[dict[str, Any]] = [{}] if self.params_of_folder <= self.params.keys() else []
+        return list(dict.fromkeys(map(self.folder_for, [*self.combinations(self.params_of_folder), *of_defaults])))
+
+    def folder_for(self, params: Mapping[str, Any]) -> str:
+        values = {name: value for name, value in {**self.params, **params}.items() if name in self.params_of_folder}
+        return _filled([self.working_dir or ""], values)[0]
 
     @property
     def runs_example(self) -> bool:
@@ -126,7 +173,7 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
     @property
     def has_varied_example(self) -> bool:
         """Whether all of the example's series have params in their keys."""
-        return self.runs_example and self.populate is not None and bool(self.populate.vary)
+        return self.runs_example and bool(self.variants.names)
 
     def lends_only_defaults(self, job: Mapping[str, Any]) -> bool:
         """Whether this kind runs the example, and the job, which may be unvalidated, has its own command or that of an
@@ -140,9 +187,25 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
 
     @property
     def placeholders(self) -> set[str]:
-        """The params that its command and its names of files need. ``${HOME}`` needs none."""
+        """The params that its jobs need. ``${HOME}`` needs none, and neither does an undeclared word in `env`."""
         parts = (_SHELL_VARIABLE.sub("$", part) for part in self.command or ())
-        return {name for part in parts for name in _PLACEHOLDER.findall(part)} | self.params_of_names
+        of_command = {name for part in parts for name in _PLACEHOLDER.findall(part)}
+        return of_command | self.params_of_names | self.params_of_folder | (self.words_of_texts & self.declared_params)
+
+    @cached_property
+    def declared_params(self) -> set[str]:
+        """Those to which the kind itself gives values."""
+        seed = self.populate.seed_param if self.populate is not None else None
+        return {*self.params, *self.variants.names, *filter(None, [seed])}
+
+    @cached_property
+    def words_of_texts(self) -> set[str]:
+        """The words in braces in its `env` and `name`. A job may give a param for each."""
+        return {word for text in (*self.env.values(), self.name or "") for word in _PLACEHOLDER.findall(text)}
+
+    @cached_property
+    def params_of_folder(self) -> set[str]:
+        return self.declared_params.intersection(_PLACEHOLDER.findall(self.working_dir or ""))
 
     @property
     def params_of_names(self) -> set[str]:
@@ -154,17 +217,15 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         return {name: param_text(value) for name, value in {**self.params, **params}.items()}
 
     def combinations(self, only: Collection[str] | None = None) -> list[dict[str, Any]]:
-        """The first `MAX_TRIGGERS` distinct combinations of its `vary`, or of `only` these of its params."""
-        varied = self.populate.vary if self.populate is not None else {}
-        names = sorted(name for name in varied if only is None or name in only)
-        distinct = ({param_text(value): value for value in varied[name]}.values() for name in names)
-        return [dict(zip(names, values, strict=True)) for values in islice(product(*distinct), MAX_TRIGGERS)]
+        """The first `MAX_TRIGGERS` of `Variants.distinct`."""
+        return list(islice(self.variants.distinct(only), MAX_TRIGGERS))
 
     def series(self, name: str, params: Mapping[str, Any]) -> JobSeries:
         """The series of a job with these params. `name` is that of the kind."""
         texts = self.param_texts(params)
-        varied = self.populate.vary if self.populate is not None else {}
-        return JobSeries(name, tuple(sorted((param, texts[param]) for param in varied if param in texts)))
+        return JobSeries(
+            name, tuple((param, texts[param]) for param in sorted(self.variants.identifying & texts.keys()))
+        )
 
     def trigger_of(self, series: JobSeries) -> dict[str, int]:
         """Its `trigger`, with the params filled in. Raises InvalidInput."""
@@ -280,11 +341,11 @@ class Kinds:
 
     @property
     def named_folders(self) -> dict[str, str]:
-        """Each `working_dir`, with the first kind that has it."""
+        """Each folder that a `working_dir` names, with the first kind that has it."""
         found: dict[str, str] = {}
         for name, kind in self.by_name.items():
-            if kind.working_dir is not None:
-                found.setdefault(kind.working_dir, name)
+            for folder in kind.folders:
+                found.setdefault(folder, name)
         return found
 
     def with_folders(self, folders: Mapping[str, Mapping[str, Any]]) -> Kinds:
@@ -321,12 +382,39 @@ class Kinds:
             remedy = f"to run the kind as it is: p2pctl submit --kind {name}"
             warn([f"kind: the job has its own {own}, so it does not get the kind's {lacking}; {remedy}"])
         program = {field: value for field, value in program.items() if field not in withheld}
-        if (folder := program.get("working_dir")) is not None:
+        if "working_dir" in program:
+            folder = self._folder_of(name, body)
             if folder not in self.folders:
                 remedy = f"an admin does that with p2pctl jobs apply {self.path or FILE_NAME}"
                 raise InvalidInput("kind", f"the folder {folder} of kind {name!r} has not been uploaded; {remedy}")
             program = {**program, **self.folders[folder]}
         return kind_programs.inherit(body, program)
+
+    def _folder_of(self, name: str, job: Mapping[str, Any]) -> str:
+        """The one of the kind's folders that an unvalidated job chooses. Raises InvalidInput."""
+        kind = self.by_name[name]
+        if not kind.params_of_folder:
+            return kind.folders[0]
+        params = job["params"] if isinstance(job.get("params"), dict) else {}
+        if in_grid := kind.params_of_folder.intersection(_names_of_grid(job.get("grid"))):
+            problem = f"{min(in_grid)} chooses the folder of kind {name!r}, but all runs of a grid have the same folder"
+            raise InvalidInput("grid", f"{problem}; submit a grid for each value")
+        if missing := kind.params_of_folder - {*params, *kind.params}:
+            raise InvalidInput(f"params.{min(missing)}", f"kind {name!r} needs it")
+        if (folder := kind.folder_for(params)) not in kind.folders:
+            problem = f"kind {name!r} has no folder {masked_text(folder)[:80]!r}; it has {few(kind.folders)}"
+            raise InvalidInput(f"params.{min(kind.params_of_folder & params.keys())}", problem)
+        return folder
+
+    def about_folder_of_rerun(self, spec: JobSpec, name: str) -> list[str]:
+        """A rerun keeps the folder of its original, even if a param that has chosen it has changed."""
+        kind = self.by_name[name]
+        if spec.rerun_of is None or not kind.params_of_folder:
+            return []
+        wanted = kind.folder_for(spec.params)
+        if self.folders.get(wanted, {}).get("working_dir") == spec.working_dir:
+            return []
+        return [f"params: a rerun keeps the code of its original, which is not what {masked_text(wanted)} has now"]
 
     @property
     def names(self) -> list[str]:
@@ -373,7 +461,7 @@ class Kinds:
         if kind.command is None:
             raise InvalidInput("command", f"kind {name!r} has no command of its own, so the job must give one")
         placeholders = kind.placeholders
-        known = placeholders | set(kind.params)
+        known = placeholders | set(kind.params) | kind.words_of_texts | _words_of_job(spec)
         for key in spec.params:
             if key not in known and key not in _shell_variables(kind.command):
                 near = difflib.get_close_matches(key, known, 1)
@@ -388,7 +476,7 @@ class Kinds:
         return _filled_command(kind.command, values, later, spec)
 
     def command_warnings(self, spec: JobSpec, name: str, of_grid: Collection[str] = ()) -> list[str]:
-        """About each ``${name}`` in the job's command that a param replaces, although it looks like a variable."""
+        """About each ``${name}`` in the command or `env` that a param replaces, although it looks like a variable."""
         kind = self.by_name[name]
         command, params = (
             (kind.command, kind.params | spec.params) if spec.command is None else (spec.command, spec.params)
@@ -397,9 +485,10 @@ class Kinds:
         if spec.array is not None:
             filled.add("array_index")
         return [
-            f"command: ${{{key}}} becomes a $ and the value of the param {key}; "
+            f"{field}: ${{{key}}} becomes a $ and the value of the param {key}; "
             f"write {{{key}}} for the param, or ${key} for the shell's variable"
-            for key in (sorted(filled & _shell_variables(command or ())) if filled else ())
+            for field, texts in (("command", command or ()), ("env", (kind.env | spec.env).values()))
+            for key in (sorted(filled & _shell_variables(texts)) if filled else ())
         ]
 
     def filled(self, words: list[str], spec: JobSpec, name: str) -> list[str]:
@@ -420,6 +509,24 @@ def _filled_command(command: list[str], params: Mapping[str, Any], later: Values
 def _filled(words: list[str], params: Mapping[str, Any]) -> list[str]:
     texts = {key: param_text(value) for key, value in params.items()}
     return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
+
+
+def _words_of_job(spec: JobSpec) -> set[str]:
+    texts = (*spec.env.values(), spec.name or "")
+    return {word for text in texts for word in _PLACEHOLDER.findall(text)}
+
+
+def _names_of_grid(grid: Any) -> Collection[str]:
+    """An invalid grid has none, and the job's validation reports it."""
+    try:
+        normal = grid_syntax.normalize(grid) if grid is not None else {}
+    except (TypeError, ValueError):
+        return ()
+    return list(normal[0] if isinstance(normal, list) else normal)
+
+
+def _ways_out(path: str) -> tuple[bool, int]:
+    return path.startswith(("/", "~")) or not path, path.split("/").count("..")
 
 
 def _shell_variables(command: Iterable[str]) -> set[str]:

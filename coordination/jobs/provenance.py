@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 INDIRECT: Final = "indirect"  # in a job's spec: another job or a schedule submitted it, so `last` skips it
 DEFINITION_VERSION: Final = "definition_version"  # in a job's spec: the applied jobs.yaml that has shaped it
 TEMPLATE: Final = "template"  # in a job's spec: the fields that `params` have changed, as they were submitted
+TEXTS: Final = "texts"  # in `TEMPLATE`: the `name`, and those variables of `env`, that params have changed
 
 
 def template_of(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
@@ -19,6 +20,13 @@ def template_of(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
         return {}
     given = {"command": spec.command, "outputs": spec.outputs, "resume_with": spec.resume_with}
     return {name: value for name, value in given.items() if value and value != values[name]}
+
+
+def texts_of(given: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:
+    """The part `TEXTS` of a template. `given` has the `env` and the `name` before they were filled in."""
+    env = {variable: text for variable, text in given["env"].items() if text != values["env"][variable]}
+    texts = ({"env": env} if env else {}) | ({"name": given["name"]} if given["name"] != values["name"] else {})
+    return {TEXTS: texts} if texts else {}
 
 
 def variables(git: Mapping[str, Any]) -> dict[str, str]:

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
 from config import credentials
 from config.credentials import SEALED
 from config.secret_names import CREDENTIALS_VARIABLE
+from coordination.jobs import provenance
 from coordination.jobs.fields import DECLARED
-from coordination.jobs.provenance import TEMPLATE
+from coordination.jobs.grids import param_text, placeholders_in
+from coordination.jobs.provenance import TEMPLATE, TEXTS
 
 Seal = Callable[[str], str]  # returns the sealed value of a credential
 
@@ -55,11 +57,18 @@ class _JobSealing(_Sealing):
     def __init__(self, job: Mapping[str, Any], seal: Seal, *, is_checked: bool) -> None:
         grid = job.get("grid") or {}
         names = ["array_index", *(job.get("params") or ()), *(grid[0] if isinstance(grid, list) else grid)]
+        of_template = variables_of(job.get(TEMPLATE, {}).get(TEXTS, {}))
+        names += [name for _, text in of_template for name in placeholders_in(text)]  # defaults of the kind
         super().__init__(seal, "|".join(map(re.escape, names)))
         self._in_param = self.whole if is_checked else self.quotable
         self._variables = {variable for variable in variables_of(job) if credentials.is_in_variable(*variable)}
         # The submitter's shell may have expanded such a variable in the command too.
         values = {value for name, value in self._variables if not credentials.may_be_setting(name, value)}
+        # A param that fills such a variable is a credential too.
+        unfilled = [*variables_of(job), *of_template]
+        texts = {name: param_text(value) for name, value in (job.get("params") or {}).items()}
+        self._params = {name: text for name, text in texts.items() if credentials.is_in_param(name, text, unfilled)}
+        values.update(self._params.values())
         self._copied = sorted(filter(credentials.may_be_masked, values), key=lambda value: (-len(value), value))
 
     def field(self, name: str, value: Any) -> Any:
@@ -71,9 +80,16 @@ class _JobSealing(_Sealing):
             case "inputs":
                 return with_texts(value, partial(credentials.replaced_in_text, replace=self.whole, is_url=True))
             case "params" | "grid":
-                return with_texts(value, partial(credentials.replaced_in_text, replace=self._in_param))
+                sealed = with_texts(value, partial(credentials.replaced_in_text, replace=self._in_param))
+                if name == "params":
+                    sealed |= {param: self._in_param(text) for param, text in self._params.items()}
+                return sealed
             case "slurm":
                 return {key: self.field("env" if key == "environment" else key, part) for key, part in value.items()}
+            case provenance.TEMPLATE if "env" in value.get(TEXTS, {}):
+                named = {name for name, _ in self._variables}
+                env = {key: self.whole(text) if key in named else text for key, text in value[TEXTS]["env"].items()}
+                value = value | {TEXTS: value[TEXTS] | {"env": env}}
         return with_texts(value, self._text)
 
     def _variable(self, name: str, value: str) -> str:
@@ -101,6 +117,11 @@ def variables_of(job: Mapping[str, Any]) -> list[tuple[str, str]]:
 def sealed_variable(name: str, value: str, seal: Seal) -> str:
     """The value of a variable whose job is not known yet."""
     return _Sealing(seal, _ANY_NAME).whole(value) if credentials.is_in_variable(name, value) else value
+
+
+def sealed_param(name: str, value: str, variables: Iterable[tuple[str, str]], seal: Seal) -> str:
+    """The value of a param whose job is not known yet, and may have these variables."""
+    return _Sealing(seal, _ANY_NAME).quotable(value) if credentials.is_in_param(name, value, variables) else value
 
 
 def sealed_source(source: str, seal: Seal) -> str:

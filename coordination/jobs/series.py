@@ -24,7 +24,7 @@ Submitter = Literal["populator", "recurring", "user"]
 
 class JobSeries(NamedTuple):
     kind: str
-    params: tuple[tuple[str, str], ...] = ()  # the texts of the varied params, sorted by name
+    params: tuple[tuple[str, str], ...] = ()  # the texts of `Variants.identifying`, sorted by name
 
     @property
     def key(self) -> str:
@@ -37,7 +37,7 @@ class JobSeries(NamedTuple):
 
     @property
     def axes(self) -> str:
-        """The names of the varied params."""
+        """The names of its params."""
         return " ".join(name for name, _ in self.params)
 
     def continues(self, other: Mapping[str, str]) -> bool:

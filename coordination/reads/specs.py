@@ -13,13 +13,15 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from config.credentials import comparable
 from coordination.errors import InvalidInput
 from coordination.jobs import cache_keys, fields, grids, sealing, series
 from coordination.jobs.job import JobSpec
-from coordination.jobs.kinds import Kinds
+from coordination.jobs.job_texts import JobTexts
+from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.limits import IDLE_SECONDS
-from coordination.jobs.provenance import TEMPLATE
+from coordination.jobs.provenance import TEMPLATE, TEXTS
 from coordination.jobs.records import Input
 from coordination.jobs.requirements import Requires
 from coordination.jobs.values import choices, components, kept_paths, sources
@@ -108,7 +110,8 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
     values: dict[str, Any] = {
         name: carried.get(key, fields.STORED_DEFAULTS[key]) for key, name in fields.STORED.items()
     }
-    values |= carried.get(TEMPLATE, {}) | {
+    template = carried.get(TEMPLATE, {})
+    values |= template | {
         "kind": job.kind,
         "group": job.group,
         "priority": job.priority,
@@ -146,8 +149,10 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
         defaults["requires"] = defaults["requires"].demands()
         # A value that was given is no default, even if it is equal to one.
         defaults |= dict.fromkeys(set(carried.get("given", ())) - kind.model_fields_set)
-        if kind.command is not None and TEMPLATE not in carried and _has_command_of_kind(values, kinds):
+        if kind.command is not None and "command" not in template and _has_command_of_kind(values, kinds):
             values["command"] = None
+    if TEXTS in template:
+        values |= _unfilled_texts(values, kind or Kind(), carried)
     # A stored "resume" may have been asked for, so it is always shown.
     defaults["on_hang"] = "warn" if fields.default_on_hang(values) == "warn" else None
     if values["interactive"]:
@@ -186,9 +191,25 @@ def _grid_member(values: Mapping[str, Any], index: int) -> dict[str, Any]:
 def _has_command_of_kind(values: Mapping[str, Any], kinds: Kinds) -> bool:
     """Whether the kind's template still gives the job's command."""
     with suppress(InvalidInput):
-        spec = JobSpec.model_construct(params=values["params"], array=values["array"])
+        spec = JobSpec.model_construct(params=values["params"], array=values["array"], **values.get(TEXTS, {}))
         return bool(kinds.command(spec, values["kind"]) == values["command"])
     return False
+
+
+def _unfilled_texts(values: Mapping[str, Any], kind: Kind, carried: Mapping[str, Any]) -> dict[str, Any]:
+    """The `env` and `name` with their placeholders, wherever these still give the job's texts. A default of the kind
+    may have changed."""
+    of_grid = grids.Grid(*map(carried.get, grids.KEYS)).names if "grid" in carried else ()  # type: ignore[arg-type]
+    texts = JobTexts(JobSpec.model_construct(command=values["command"], params=values["params"]), kind, of_grid)
+    given_env, given_name = values[TEXTS].get("env", {}), values[TEXTS].get("name")
+    env, name = dict(values["env"]), values["name"]
+    with suppress(InvalidInput):
+        for variable, text in texts.env(given_env).items():
+            if comparable(text) == comparable(carried["env"][variable]):
+                env[variable] = given_env[variable]
+        if given_name is not None and texts.name(given_name, given_env) == carried.get("name"):
+            name = given_name
+    return {"env": env, "name": name}
 
 
 def input_roots(stored: SpecInQueue) -> dict[str, str]:

@@ -108,29 +108,27 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
         lacking = min(lacking, int(not have.whole.pause_left))
         why = f"paused: {have.whole.pause_in_words}; {why}"
     # A combination that always fails is paused alone, and the others get its share.
-    variants = have.series if rule.vary and not force else {}
+    variants = have.series if kind.variants.names and not force else {}
     room = {key: int(not state.pause_left) for key, state in variants.items() if state.is_paused}
     room |= {key: 0 for key, state in have.series.items() if state.held}
-    jobs = _next_jobs(name, kind, rule, have, min(lacking, MAX_ADDED_AT_ONCE), room)
+    jobs = _next_jobs(name, kind, have, min(lacking, MAX_ADDED_AT_ONCE), room)
     troubles = {
         key: trouble
         for key, state in have.series.items()
-        if (trouble := trouble_of(state, counts_failures=bool(rule.vary), pauses=True))
+        if (trouble := trouble_of(state, counts_failures=bool(kind.variants.names), pauses=True))
     }
     notes = [_about(name, key, trouble) for key, trouble in sorted(troubles.items())]
     return WantedJobs(name, jobs, _explained([why, *notes]), is_paused=is_paused, problems=tuple(notes))
 
 
-def _next_jobs(
-    name: str, kind: Kind, rule: Populate, have: KindCounts, lacking: int, room: dict[str, int]
-) -> list[dict[str, Any]]:
+def _next_jobs(name: str, kind: Kind, have: KindCounts, lacking: int, room: dict[str, int]) -> list[dict[str, Any]]:
     """`room` limits the jobs of some series. A job that its series cannot take goes to the next one that can."""
     jobs: list[dict[str, Any]] = []
-    cycle = min(math.prod(map(len, rule.vary.values())), MAX_TRIGGERS)
+    cycle = min(kind.variants.cycle, MAX_TRIGGERS)
     place = have.submitted_ever
     skipped = 0
     while len(jobs) < lacking and skipped < cycle:
-        params = _varied(rule, place)
+        params = kind.variants.at(place)
         place += 1
         key = kind.series(name, params).key if room else ""
         if room.get(key) == 0:
@@ -226,15 +224,6 @@ def targets(
                 "every_seconds": kind.populate.every_seconds,
             }
     return found
-
-
-def _varied(rule: Populate, place: int) -> dict[str, Any]:
-    """The combination at this place of the cycle: each param takes its next value, like the digits of a counter."""
-    params = {}
-    for name, values in sorted(rule.vary.items()):
-        place, at = divmod(place, len(values))
-        params[name] = values[at]
-    return params
 
 
 def job_of(name: str, kind: Kind, varied: Mapping[str, Any], number: int) -> dict[str, Any]:

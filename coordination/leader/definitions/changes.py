@@ -47,9 +47,16 @@ def _effect(kinds: Kinds) -> dict[str, Any]:
         kind["timeout_seconds"] = kinds.timeout_seconds(name)
         for field in set(RETRY_FIELDS) - kinds.by_name[name].model_fields_set:
             kind[field] = None  # a value that is given is binding, even if it equals the default
-        if uploaded := kinds.folders.get(kind["working_dir"]):
-            kind["working_dir"] += f" (content {uploaded['working_dir'][:ROOT_DIGITS]})"
-        kind["links"], kind["env_files"] = ((uploaded or {}).get(field, {}) for field in ("links", "env_files"))
+        uploaded = {at: kinds.folders[at] for at in sorted(kinds.by_name[name].folders) if at in kinds.folders}
+        if uploaded:
+            roots = ", ".join(fields["working_dir"][:ROOT_DIGITS] for fields in uploaded.values())
+            kind["working_dir"] += f" (content {roots})"
+        for field in ("links", "env_files"):
+            kind[field] = {
+                path if at == kinds.by_name[name].working_dir else posixpath.join(at, path): value
+                for at, fields in uploaded.items()
+                for path, value in fields.get(field, {}).items()
+            }
     return effect
 
 

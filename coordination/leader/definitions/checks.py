@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 
 from config.typed import Place, join
 from coordination.errors import InvalidInput
-from coordination.jobs.grids import param_text
+from coordination.jobs.grids import names_in
+from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.series import Submitter
 from coordination.jobs.shell.params import kept_as_text
@@ -46,6 +47,8 @@ def check(kinds: Kinds, now_ms: int, voters: Voters = UPGRADED, *, rejects_mista
     """Raises InvalidInput with the file's line, and Refused if `voters` could not read it. The folders need not have
     been uploaded."""
     kinds = kinds.with_folders({folder: {"working_dir": ANY_ROOT} for folder in kinds.named_folders} | kinds.folders)
+    if not voters.are_upgraded and (form := next(_new_forms(kinds), None)):
+        voters.require_upgrade(form)
     _check_varied(kinds)
     required = Requirements()
     states = {f"{name_of(loop)}@{WITH_STATE.version}" for loop in kinds.loops}
@@ -91,12 +94,30 @@ def _published(kinds: Kinds) -> set[str]:
         return set()
 
 
+def _new_forms(kinds: Kinds) -> Iterator[str]:
+    """What a leader of 0.6.0 could not read, or would take literally."""
+    for name, kind in kinds.by_name.items():
+        if kind.populate is not None and isinstance(kind.populate.vary, list):
+            yield f"a list in kinds.{name}.populate.vary"
+        if kind.params_of_folder or kind.words_of_texts & (kind.placeholders | kind.declared_params):
+            yield f"a param in the `env`, `name` or `working_dir` of kinds.{name}"
+    jobs = [(f"schedules.{name}", schedule.job) for name, schedule in kinds.schedules.items()]
+    jobs += [(f"loops.{name}", job) for name, loop in kinds.loops.items() for job in loop.jobs]
+    yield from (f"a param in the `env` or `name` of {place}" for place, job in jobs if _fills_texts(job, kinds))
+
+
+def _fills_texts(job: JobSpec, kinds: Kinds) -> bool:
+    kind = kinds.by_name[kinds.canonical(job.kind)] if job.kind in kinds.names else Kind()
+    words = names_in(" ".join([*job.env.values(), job.name or ""])) | kind.words_of_texts
+    return not words.isdisjoint([*job.params, *kind.params])
+
+
 def _check_varied(kinds: Kinds) -> None:
     """The samples have only some of the values of `vary`, but each must stay text in the kind's command."""
     for name, kind in kinds.by_name.items():
         if kind.populate is not None and kind.command is not None:
             try:
-                kept_as_text(kind.command, {key: [*map(param_text, vary)] for key, vary in kind.populate.vary.items()})
+                kept_as_text(kind.command, kind.variants.texts())
             except InvalidInput as error:
                 field = error.field.replace("params.", "populate.vary.", 1)
                 raise kinds.error_at(("kinds", name), field, error.detail) from None
@@ -117,12 +138,7 @@ def _samples(kinds: Kinds) -> Iterator[_Sample]:
 def _jobs_of_kind(name: str, kind: Kind) -> list[dict[str, Any]]:
     """The populator's jobs, as far as their names differ, or else one with what the kind leaves to its submitter."""
     if kind.populate is not None:
-        return [population.job_of(name, kind, params, 0) for params in _first_and_named(kind)]
+        return [population.job_of(name, kind, params, 0) for params in kind.combinations(kind.params_of_names)]
     if kind.command is None or name == "command":
         return [{"kind": name, "command": ["true"], "params": dict.fromkeys(kind.params_of_names, 1) | kind.params}]
     return [{"kind": name, "params": dict.fromkeys(kind.placeholders - kind.params.keys(), 1)}]
-
-
-def _first_and_named(kind: Kind) -> list[dict[str, Any]]:
-    first = {name: values[0] for name, values in kind.populate.vary.items()} if kind.populate else {}
-    return [first | params for params in kind.combinations(only=kind.params_of_names)]

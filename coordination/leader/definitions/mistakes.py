@@ -7,7 +7,6 @@ cluster returns.
 from __future__ import annotations
 
 import difflib
-import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -20,6 +19,8 @@ from coordination.jobs.training_loops import ITERATION
 from coordination.jobs.values import choices
 from coordination.leader.submitting.flows import Flow, flow_of_series
 from coordination.queue.tables.files import MAX_VERSIONS
+
+PAIRED = "vary: [{run: a, lr: 0.1}, {run: b, lr: 0.2}]"
 
 
 class Mistake(NamedTuple):
@@ -168,9 +169,7 @@ def _too_many_versions(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]
     for name in {flow.kind for flow in flows if flow.is_automatic and flow.publishes}:
         kind = kinds.by_name[name]
         rule = kind.populate
-        versions = (kind.keep or 0) * math.prod(
-            len({*map(param_text, of)}) for of in (rule.vary.values() if rule else ())
-        )
+        versions = (kind.keep or 0) * kind.variants.count
         kept[name] = versions if rule is None or rule.total is None else min(versions, rule.total)
     if (total := sum(kept.values())) > MAX_VERSIONS:
         name = max(sorted(kept), key=kept.__getitem__)
@@ -194,10 +193,10 @@ def _shared_models(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
             continues = any(reading.follows and reading.name == published for reading in flow.readings)
             competes = continues and kind.publish_if is not None and readings_differ
             if len(variants) > 1 and (continues or published in models) and not competes:
-                differing = sorted(key for key in params if any(other[key] != params[key] for other, _ in variants))
+                differing = sorted(key for key in params if len({param_text(other[key]) for other, _ in variants}) > 1)
                 problem = f"its variants differ in {' and '.join(differing)}, but overwrite each other's {published!r}"
-                remedy = f"put {{{differing[0]}}} into that name, or give each wanted combination a kind of its own"
-                yield Mistake(("kinds", name), "publish", f"{problem}; `vary` makes every combination, so {remedy}")
+                remedy = f"put {{{differing[0]}}} into that name, or pair the values, with one row for each name"
+                yield Mistake(("kinds", name), "publish", f"{problem}; {remedy}, as in {PAIRED}")
 
 
 def _misspelled_ends(kinds: Kinds) -> Iterator[Mistake]:

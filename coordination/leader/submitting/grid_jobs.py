@@ -60,7 +60,7 @@ class GridJob:
         spec, names = self.spec, self._grid.names
         is_rows, kind, passed = isinstance(spec.grid, list), self._kinds.by_name[self._kind], names
         if is_rows and spec.command is None:  # a kind rejects other params
-            known = {*kind.params, *names_in(" ".join(kind.command or ()))}
+            known = {*kind.params, *names_in(" ".join(kind.command or ())), *kind.words_of_texts}
             passed = [name for name in names if name in known]
         later = {name: [param_text(value)] for name, value in spec.params.items() if name.isidentifier()}
         later |= {name: self._grid.values(name) for name in names}

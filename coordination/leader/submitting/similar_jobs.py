@@ -87,4 +87,6 @@ def _others(body: dict[str, Any]) -> bytes | None:
 
 
 def _is_plain_name(name: Any) -> bool:
-    return type(name) is str and name.isascii() and name.isprintable() and 0 < len(name) <= MAX_NAME_CHARS
+    if type(name) is not str or "{" in name:  # a default of its kind may fill it
+        return False
+    return name.isascii() and name.isprintable() and 0 < len(name) <= MAX_NAME_CHARS

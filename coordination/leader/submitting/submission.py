@@ -21,6 +21,7 @@ from coordination.jobs.field_types import exit_codes
 from coordination.jobs.grids import fill, param_text
 from coordination.jobs.ids import new_ids
 from coordination.jobs.job import JobSpec, check_directions
+from coordination.jobs.job_texts import JobTexts
 from coordination.jobs.kinds import RETRY_FIELDS, Kind, Kinds
 from coordination.jobs.lane import (
     ONE_CPU,
@@ -253,6 +254,8 @@ class Submission:
             values["on_hang"] = fields.default_on_hang(values)
         values["env"] = merged({"env": self._env | kind.env}, {"env": spec.env, "secrets": spec.secrets})["env"]
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
+        template = _fill_texts(values, spec, kind, grid.names if grid else ()) if spec.params or kind.params else {}
+        self._warn(kinds.about_folder_of_rerun(spec, name))
         self._warn(kinds.command_warnings(spec, name, grid.names if grid else ()))
         if spec.stop_early is not None:
             self._warn(halving.warnings(spec.stop_early, spec.metrics))
@@ -281,7 +284,9 @@ class Submission:
             carried["cuda_devices"] = spec.cuda_devices
         if grid is not None:
             carried |= grid.stored
-        elif template := provenance.template_of(spec, values):
+        else:
+            template |= provenance.template_of(spec, values)
+        if template:
             carried[provenance.TEMPLATE] = template
         if self._indirect:
             carried[provenance.INDIRECT] = True
@@ -467,6 +472,14 @@ class Submission:
 
 def _field_prefix(n: int, *, batch: bool) -> str:
     return join("jobs", n) if batch else ""
+
+
+def _fill_texts(values: dict[str, Any], spec: JobSpec, kind: Kind, of_grid: Collection[str]) -> dict[str, Any]:
+    """Fills the params into the `env` and `name` of `values`, and returns what the job's template needs of them."""
+    given, texts = {"env": values["env"], "name": values["name"]}, JobTexts(spec, kind, of_grid)
+    check_filled([*given["env"].values(), given["name"] or ""], kind.param_texts(spec.params), "params")
+    values |= {"env": texts.env(given["env"]), "name": texts.name(given["name"], given["env"])}
+    return provenance.texts_of(given, values)
 
 
 def _given_retry_fields(spec: JobSpec, kind: Kind) -> list[str]:

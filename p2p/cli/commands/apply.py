@@ -145,7 +145,7 @@ def _send_folder(client: CliClient, kinds: Kinds, file: Path, folder: str, *, ye
     from p2p.cli.submit import working_folder
     from p2p.transfer.sending.omitted import JOB_FILE
 
-    jobs = [kind.model_dump(exclude_unset=True) for kind in kinds.by_name.values() if kind.working_dir == folder]
+    jobs = [kind.model_dump(exclude_unset=True) for kind in kinds.by_name.values() if folder in kind.folders]
     beside = file.parent if file.is_file() and not file.is_relative_to("/dev") else Path()
     try:
         working = working_folder.WorkingFolder(working_folder.find(folder, beside))

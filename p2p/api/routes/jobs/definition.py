@@ -53,7 +53,8 @@ class NewDefinition(StrictModel):
     text: Text = Field(max_length=MAX_APPLIED_BYTES, description="the content of the file")
     folders: dict[Text, UploadedFolder] = Field(
         default_factory=dict,
-        description="by the `working_dir` of kinds; a folder that is left out stays as it was last applied",
+        description="by the `working_dir` of kinds, with its params filled in; a folder that is left out stays "
+        "as it was last applied",
     )
 
 
@@ -219,14 +220,13 @@ async def _list_files(node: Context, root: str) -> dict[str, object] | None:
 async def _check_folders(node: Context, kinds: Kinds) -> None:
     """Raises InvalidInput unless the cluster has each folder, with the file of its kind's environment."""
     folders = node.dispatcher.kinds.folders | kinds.folders
-    for name, kind in kinds.by_name.items():
-        if kind.working_dir is None or kind.working_dir not in folders:
-            continue
+    named = [(name, folder) for name, kind in kinds.by_name.items() for folder in kind.folders if folder in folders]
+    for name, folder in named:
         try:
-            tree = await node.files.listed_anywhere(folders[kind.working_dir]["working_dir"])
+            tree = await node.files.listed_anywhere(folders[folder]["working_dir"])
         except Unavailable:
             raise kinds.error_at(("kinds", name), "working_dir", "no node has this folder; send it again") from None
         environment = kinds.programs[name].get("environment")
         if environment and os.fsencode(environment) not in await asyncio.to_thread(tree.by_path):
-            detail = f"{environment} is not among the uploaded files of {kind.working_dir}"
+            detail = f"{environment} is not among the uploaded files of {folder}"
             raise kinds.error_at(("kinds", name), "environment", detail)
