@@ -9,7 +9,6 @@ from functools import partial
 
 from coordination.daemon_types import DaemonState
 from coordination.errors import InvalidInput
-from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import PAUSE_AFTER_FAILURES, JobSeries, counted_jobs
 from coordination.jobs.training_loops import name_of
@@ -77,11 +76,9 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
     kind, params = kinds.by_name[streak.kind], json.loads(streak.params)
     rule = kind.populate
     assert rule is not None
-    if rule.vary and streak.name == streak.kind:  # the kind as a whole
+    if kind.variants.names and streak.name == streak.kind:  # the kind as a whole
         return not kind.trigger and rule.pending > 0 and streak.failures >= PAUSE_AFTER_FAILURES
-    if params.keys() != rule.vary.keys() or any(
-        params[name] not in map(param_text, rule.vary[name]) for name in params
-    ):
+    if not kind.variants.has_series(params):
         return False
     if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.undone < JOBS_IN_A_ROW:
         return False  # it has worked, and its last jobs happened to fail
