@@ -300,6 +300,13 @@ FAULTS: dict[str, Fault] = {
         "return True",
         "tests/unit/coordination/leader/series/test_triggers.py::test_each_combination_keeps_its_own_position_when_vary_gets_another_param",
     ),
+    "all variants get the same literal placeholder in env": Fault(
+        "7ef9d894",
+        "coordination/jobs/job_texts.py",
+        "fill(text, self._values(text, self._kind.env.get(name)))",
+        "text",
+        "tests/unit/coordination/leader/series/test_experiments.py::test_only_params_are_replaced_in_env_and_name",
+    ),
     # Copies and sites
     "a job completes on one copy during an outage": Fault(
         "a2202342",
