@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from config.credentials import MASK
 from coordination.jobs.features import programs
 from coordination.jobs.fields import DECLARED
 from coordination.jobs.grids import param_text
@@ -27,6 +28,7 @@ def shell_body(earlier: Body, record: AnyRecord) -> Body:
     }
     body |= {"interactive": True, "rerun_of": record["id"]}
     values = {**earlier.get("params", {}), **record["params"], "array_index": (record["array"] or {}).get("index")}
+    values |= {name: value for name, value in earlier.get("params", {}).items() if MASK in str(values[name])}
     for name in body.keys() & {"env", "cwd", "inputs", "from"} if record["array"] or record["params"] else ():
         body[name] = _filled(body[name], values)
     if "slurm" in earlier:

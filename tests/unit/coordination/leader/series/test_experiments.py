@@ -12,6 +12,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.leader.definitions import credentials
 from coordination.leader.voters import Voters
 from coordination.reads.specs import body_of
+from p2p.features.interactive.commands import reopening
 from tests.unit.coordination.leader.series.conftest import root_of
 
 ROWS = "[{run: a, lr: 0.1}, {run: b, lr: 0.2}]"
@@ -211,3 +212,9 @@ async def test_param_that_fills_a_credential_is_sealed_in_the_job(fleet):
     spec |= sealing.sealed_fields(spec, seal)
     assert "hunter" not in SEALED.sub("", json.dumps(spec))
     assert (spec["name"], spec["params"]["n"]) == ("as ***", 1)
+
+
+async def test_shell_of_a_job_gets_its_credential_and_not_the_mask(fleet):
+    job = await fleet.submit(command=["x"], params={"p": "hunter2"}, env={"API_TOKEN": "{p}"})
+    body = reopening.shell_body(spec_of(fleet, job["id"]), job | {"params": {"p": "***"}, "outputs": []})
+    assert body["env"] == {"API_TOKEN": "hunter2"}
