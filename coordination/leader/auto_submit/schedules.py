@@ -21,6 +21,7 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs import due_times, sealing
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.provenance import TEMPLATE, TEXTS
 from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord, zone_named
 from coordination.jobs.validation import join, validated
 from coordination.leader import quota_rules
@@ -90,11 +91,15 @@ class Scheduler:
     async def _to_store(self, name: str, schedule: Schedule) -> dict[str, Any]:
         """The schedule with its credentials sealed for the user of its runs. Raises InvalidInput or Refused."""
         body = await self._aside(partial(schedule.model_dump, mode="json", exclude_unset=True))
-        if not await self._aside(partial(sealing.has_clear_credentials, body["job"])):
+        kinds, job = self._dispatcher.kinds, body["job"]
+        if schedule.job.params and schedule.job.kind in kinds.names:  # a param may fill a credential of the kind
+            job = job | {TEMPLATE: {TEXTS: {"env": kinds.by_name[kinds.canonical(schedule.job.kind)].env}}}
+        if not await self._aside(partial(sealing.has_clear_credentials, job)):
             return body
         if (sealer := await self._dispatcher.sealer()) is not None:
             seal = sealer.for_user(schedule.job.user or _user_of(name))
-            body["job"] |= await self._aside(partial(sealing.sealed_fields, body["job"], seal, is_checked=False))
+            sealed = await self._aside(partial(sealing.sealed_fields, job, seal, is_checked=False))
+            body["job"] |= {field: value for field, value in sealed.items() if field != TEMPLATE}
             await self._aside(partial(validated, Schedule, body))  # sealed values are longer
         return body
 
