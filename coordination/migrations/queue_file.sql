@@ -312,6 +312,12 @@ CREATE TABLE IF NOT EXISTS streaks (
     job TEXT NOT NULL DEFAULT '', worker TEXT NOT NULL DEFAULT '', error TEXT NOT NULL DEFAULT '',
     PRIMARY KEY (type, name)
 ) WITHOUT ROWID;
+-- What became of the outputs of recurring jobs (coordination/queue/tables/verdicts). `gate` and `reached` are JSON.
+CREATE TABLE IF NOT EXISTS verdicts (
+    n INTEGER PRIMARY KEY, kind TEXT NOT NULL, name TEXT NOT NULL, recent TEXT NOT NULL, job TEXT NOT NULL,
+    gate TEXT NOT NULL, reached TEXT NOT NULL
+);
+CREATE UNIQUE INDEX IF NOT EXISTS verdicts_of_kind ON verdicts (kind, name);
 -- The unfinished jobs and arrays of each schedule, and its last one if that `has_failed`, because it may be retried.
 CREATE TABLE IF NOT EXISTS scheduled_jobs (
     seq INTEGER PRIMARY KEY, schedule TEXT NOT NULL, has_failed INTEGER NOT NULL DEFAULT 0

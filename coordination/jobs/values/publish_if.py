@@ -102,6 +102,13 @@ def unmet(thresholds: Mapping[str, Bounds], result: bytes | None, metrics: bytes
     return found
 
 
+def judged(thresholds: Mapping[str, Bounds], result: bytes | None, metrics: bytes | None) -> dict[str, float]:
+    """The value of each threshold's number, for a job that `unmet` could judge."""
+    written = _result_values(result, thresholds)
+    given = _final_values(metrics) if written is None else written
+    return {name: _number(given[name][0]) for name in thresholds}
+
+
 class _Doubt(str):
     """Why a metric has no final value, in the words of its worker."""
 

@@ -27,6 +27,7 @@ from coordination.jobs.states import JobState
 from coordination.migrations import failure_counts
 from coordination.queue import commands as c
 from coordination.queue.rows import RunStatement
+from coordination.queue.tables import verdicts
 
 KIND, SERIES, SCHEDULE, LOOP = "kind", "series", "schedule", "loop"  # the types of rows
 _ROW = "WHERE type = ? AND name = ?"
@@ -103,6 +104,7 @@ class Streaks:
             self._run(f"DELETE FROM streaks {_ROW}", (type, name))
             if type == KIND:
                 self._run("DELETE FROM streaks WHERE type = ? AND kind = ?", (SERIES, name))
+                verdicts.forget(self._run, name)
         for work in command.items:
             if self._has_one_count and known.get((work.type, work.name), work.digest) != work.digest:
                 self._start_again(work.type, work.name)

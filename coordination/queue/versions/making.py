@@ -23,7 +23,7 @@ from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
-from coordination.queue.tables import file_times, lineage
+from coordination.queue.tables import file_times, lineage, verdicts
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import MAX_VERSIONS, FileTable, Outputs, PutAnswer, Version
 from coordination.queue.versions import descent, keep_rules, keeping, stale_starts
@@ -177,13 +177,32 @@ def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, 
     except (Failed, publish_if.LacksNumber, Refused) as problem:
         return as_failed(item, name, problem)
     except Withheld as withheld:
+        if withheld.reason == "publish_if":
+            _note_verdict(run, kind, job, item, None)
         return as_withheld(run, seq, spec, item, name, withheld)
+    _note_verdict(run, kind, job, item, made)
     note_outcome(run, seq, spec, made["version"], was_stale=False)
     descent.note_publication(run, seq, name, made["version"])
     if made["created"] and (doubt := stale_starts.doubt(run, job, newest.version)):
         text = f"{name}@{made['version']} was published, although {doubt}"
         return warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item
+
+
+def _note_verdict(run: RunStatement, kind: str, job: StoredSpec, item: c.AttemptDone, made: PutAnswer | None) -> None:
+    """`made` is None if the job's gate has rejected its outputs."""
+    if not job.get(RECURRING):
+        return
+    name, mark = job["publish"], place_of(job)
+    verdict = verdicts.REJECTED if made is None else verdicts.EQUAL
+    if made is not None and made["created"]:
+        verdict = verdicts.of_version(run, name, made["version"], mark["key"] if mark else "")
+    if verdict == verdicts.NEW:
+        verdicts.note_new(run, kind, name)
+    else:
+        gate = job.get("publish_if")
+        numbers = publish_if.judged(gate, item.result, item.metrics) if isinstance(gate, dict) else {}
+        verdicts.note_nothing_new(run, kind, name, verdict, item.id, gate, numbers)
 
 
 def passed_on(job: StoredSpec, item: c.AttemptDone) -> c.AttemptDone:

@@ -45,6 +45,7 @@ TABLES = (
     "output_times",
     "version_times",
     "streaks",
+    "verdicts",
     "scheduled_jobs",
     "history_start",
     "history_subjects",
