@@ -106,6 +106,10 @@ KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
     "Five jobs in a row have failed of a kind that defines its command, or of one combination of its `vary`. Or a "
     "populated kind has [stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the "
     "cause.", "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
+NOT_LEARNING = AlertType("not_learning:KIND", "work", 13, INFO, 600,
+    "Recurring jobs complete, but [keep repeating their outputs](../operating/self-play.md#watch-it), or the last 20 "
+    "have not passed their `publish_if`. The message has what they reached.",
+    "Give players a `populate.seed_param`. For a gate, check the training and the threshold.")
 VERSIONS_MISSED = AlertType("versions_missed:KIND", "work", 13, INFO, 600,
     "In the last day, a recurring job got a window from which `keep` had deleted versions: `@new` after its kind was "
     "absent or rolled back, or a period such as `@last30d`.", "Raise the `keep` of the kind that publishes the name.")

@@ -57,7 +57,7 @@ from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
 from coordination.leader.leases import Lease, LeaseVerdict
-from coordination.leader.monitoring import flow_graph, snapshot_warnings, work_at_risk
+from coordination.leader.monitoring import flow_graph, snapshot_warnings, stagnation, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, QueueStats, QueueStatsHistory, history
 from coordination.leader.monitoring.recurring_work import unsubmitted
@@ -713,7 +713,12 @@ class Operations:
     async def populator(self, *, with_targets: bool = True) -> PopulatorHealth:
         health = await self._populator.health(*self._populator_daemon(), with_targets=with_targets)
         health["details"]["problems"] += [*self._scheduler.problems, *unsubmitted(await self._scheduler.rows())]
+        if with_targets:  # the health monitor omits them, and raises a separate alert for this work
+            stagnation.add_to(health, await self.stagnations())
         return health
+
+    async def stagnations(self) -> list[stagnation.Stagnation]:
+        return await self._populator.stagnations()
 
     async def flows(self) -> flow_graph.Flows:
         return await flow_graph.gather(self._dispatcher, await self._populator.view(*self._populator_daemon()))

@@ -28,7 +28,7 @@ from coordination.leader.auto_submit.population import KindCounts, PopulatorTarg
 from coordination.leader.auto_submit.standing import SubmissionState
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.monitoring import failing_work
+from coordination.leader.monitoring import failing_work, stagnation
 from coordination.leader.monitoring.flow_states import PopulatorView
 
 WAIT_SECONDS = 0.01
@@ -297,6 +297,13 @@ class Populator:
         kinds, is_populated = self._dispatcher.kinds, self.enabled
         return await self._dispatcher.ask(
             lambda reader: failing_work.read(reader, kinds, self._totals, is_populated=is_populated)
+        )
+
+    async def stagnations(self) -> list[stagnation.Stagnation]:
+        """The work whose jobs complete, but add nothing new."""
+        kinds, is_populated = self._dispatcher.kinds, self.enabled
+        return await self._dispatcher.ask(
+            lambda reader: stagnation.read(reader, kinds, self._totals, is_populated=is_populated)
         )
 
     def _find_pauses(self, kinds: Kinds) -> dict[str, str]:

@@ -248,7 +248,7 @@ class QueueState:
         self._names = Names(self._run, self._files)
         self._streaks = Streaks(self._run)
         self._tracking = Tracking(self._run, self._streaks)
-        self._recording = Recording(self._run, self._tracking.unfinished.__contains__, self._schedule_of)
+        self._recording = Recording(self._run, self._tracking.unfinished.__contains__, self._schedule_of, self._names)
         self._schedules = ScheduleTable(self._run, self._q, self._make_scheduled, self._streaks)
         self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.

@@ -77,6 +77,7 @@ from coordination.reads.graph import Graphs
 from coordination.reads.history.stored import HistoryReads
 from coordination.reads.job_list import JobListQuery
 from coordination.reads.job_names import NameSearch, ended_services, services_named
+from coordination.reads.lags import LagReads
 from coordination.reads.next_attempts import next_attempts, pending_specs
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
@@ -204,6 +205,7 @@ class QueueReader:
         self.growth = GrowthReads(self._execute)
         self.sources = SourceReads(self._execute)
         self.series = SeriesReads(self._execute)
+        self.lags = LagReads(self._execute)
         self.streaks = StreakReads(self._execute)
         self.history = HistoryReads(self._execute)
         self.list = JobListQuery(self._execute, lambda id: self.job(id, history=False), self.array_row)

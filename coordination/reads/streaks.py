@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coordination.migrations import failure_counts
+from coordination.queue.tables import verdicts
 from coordination.queue.tables.streaks import has_one_count, was_called_off
 
 _STREAKS = (
@@ -30,6 +31,10 @@ _OLDEST_OF_LOOP = (
     f"SELECT grp, kind, id, {_SINCE}, state FROM jobs j INDEXED BY jobs_of_loops WHERE grp = ? "  # noqa: S608
     "AND grp >= 'loops/' AND grp < 'loops0' AND state IN ('pending', 'claimed', 'running') "
     "ORDER BY state = 'pending', seq LIMIT 1"
+)
+_FROM_RECURRING_WORK = (
+    "SELECT 1 FROM version_facts WHERE name = ?1 AND definition IS NOT NULL "
+    "AND version = (SELECT max(version) FROM files WHERE name = ?1)"
 )
 
 
@@ -79,6 +84,7 @@ class StreakReads:
         self._run = run
         self.has_one_count = partial(has_one_count, run)
         self.was_called_off = partial(was_called_off, run)
+        self.verdicts = partial(verdicts.stored, run)
 
     def all(self) -> list[Streak]:
         """Leaves out the work whose last job has succeeded."""
@@ -93,6 +99,10 @@ class StreakReads:
         """By type and name, as of the last `Watch`."""
         rows = self._run("SELECT type, name, digest FROM streaks WHERE digest <> ''", ())
         return {(type, name): digest for type, name, digest in rows}
+
+    def is_from_recurring_work(self, name: str) -> bool:
+        """Whether a job of the populator, a loop or a schedule has made the newest version of a name."""
+        return bool(self._run(_FROM_RECURRING_WORK, (name,)).fetchall())
 
     def unstarted_of_series(self) -> list[Unstarted]:
         return [Unstarted(*row) for row in self._run(_OLDEST_OF_SERIES, ())]

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from itertools import combinations
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -147,3 +148,35 @@ def test_charts_mark_promotions_roll_backs_and_deploys(watch: Watch, fleet: Node
     assert year.value.status == 200
     expect(charts).to_have_count(2)
     expect(page).to_have_url(re.compile(r"#/fleet\?since=365d$"))
+
+
+def test_each_run_has_its_own_chart_and_players_show_their_lag(watch: Watch, tmp_path: Path) -> None:
+    (tmp_path / "jobs.yaml").write_text("kinds: {}")
+    settings = {"populator": {"interval_seconds": 0.5}}
+    with NodeProcess(tmp_path, ["--jobs-file", str(tmp_path / "jobs.yaml")], settings) as node:
+
+        def run(name: str, accuracy: float, total: int, version: int) -> None:
+            train = reporting({"accuracy": accuracy}, publish=name, populate={"pending": 1, "total": total})
+            play = reporting(
+                {}, inputs={"model": "second@latest"}, publish="games", populate={"pending": 1, "total": 1}
+            )
+            kinds = {"train": train} | ({"play": play} if total > 2 else {})
+            status, applied = node.request("POST", "/definition", {"text": json.dumps({"kinds": kinds})})
+            assert status == 200, applied
+            wait_until(lambda: node.request("GET", f"/files/{name}@{version}")[0] == 200)
+
+        wait_until(lambda: node.request("GET", "/history")[1].get("recorded_since"))
+        run("first", 0.9, total=1, version=1)
+        run("second", 0.1, total=2, version=1)
+        page = watch(node, "#/fleet").page
+        captions = page.get_by_role("figure").locator("figcaption")
+        expect(captions).to_have_text(["secondaccuracylatest 0.1", "first (retired)accuracylatest 0.9"])
+
+        run("second", 0.2, total=3, version=2)
+        wait_until(lambda: node.request("GET", "/files/games")[0] == 200)
+        run("second", 0.3, total=5, version=4)
+        page.reload()
+        expect(box(page, "play").locator(".lag")).to_have_text(re.compile(r"[23] versions behind second@4"))
+        assert node.request("POST", "/files/second/rollback", {"version": 2})[0] == 200
+        page.reload()
+        expect(captions.first).to_have_text("secondaccuracyback at @2: 0.2")

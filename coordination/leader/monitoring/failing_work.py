@@ -44,7 +44,7 @@ def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_pop
             failures.append(_failure(f"loop {name}", streak, "iteration"))
     for name in sorted({streak.kind for streak in streaks.values()} & kinds.by_name.keys()):
         kind = kinds.by_name[name]
-        if kind.populate and not _is_done(reader, name, totals.get(name, kind.populate.total)):
+        if kind.populate and not is_done(reader, name, totals.get(name, kind.populate.total)):
             failures += sorted(_of_series(name, kind, streaks), key=lambda failure: failure.at_ms)[:1]
     return failures
 
@@ -57,7 +57,7 @@ def _of_series(name: str, kind: Kind, streaks: Mapping[tuple[str, str], Streak])
             yield _failure(f"kind {name}", streak, "job", variant)
 
 
-def _is_done(reader: QueueReader, name: str, total: int | None) -> bool:
+def is_done(reader: QueueReader, name: str, total: int | None) -> bool:
     if total is None or counted_jobs(reader.series.totals(), name) < total:
         return False
     return not any(jobs for state, kind, _, jobs in reader.counts() if kind == name and state not in FINISHED)

@@ -21,10 +21,11 @@ from coordination.jobs.validation import validated
 from coordination.leader.auto_submit.iterations import LoopProgress
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.monitoring import flow_states
+from coordination.leader.monitoring import flow_states, players
 from coordination.leader.monitoring.flow_states import FlowActivity, PopulatorView, UnfinishedJobs
 from coordination.leader.submitting.flows import Flow, flow_of_job, flow_of_series
 from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
+from coordination.reads.lags import Lag
 from coordination.reads.masking import masked_texts
 from coordination.reads.reader import QueueReader
 from coordination.reads.streaks import Unstarted
@@ -49,6 +50,7 @@ class FlowVariant(FlowActivity):
     reads: list[str]
     publishes: list[str]
     triggers: list[TriggerProgress]
+    lags: Annotated[list[Lag], says("only for a kind with `pending`: one for each name whose newest version it reads")]
 
 
 class FlowStep(TypedDict):
@@ -165,6 +167,7 @@ class _Graph:
                 variant["triggers"].append({"name": files, "unused": unused, "needed": needed})
             variants.append(variant)
             for flow in work.flows:
+                variant["lags"] += players.lags_of(self._reader, kind, series.key, flow)
                 for reading in flow.readings:
                     self._templates.setdefault(reading.name, reading.template)
                 self._templates[flow.publishes] = kind.publish or ""
@@ -224,6 +227,7 @@ def _variant(activity: FlowActivity, work: _Work) -> FlowVariant:
         "reads": list(dict.fromkeys(reading.name for flow in work.flows for reading in flow.readings)),
         "publishes": list(dict.fromkeys(flow.publishes for flow in work.flows if flow.publishes)),
         "triggers": [],
+        "lags": [],
     }
 
 

@@ -68,9 +68,9 @@ def check(facts: RecurringWorkFacts) -> list[Finding]:
         *((VERSIONS_MISSED.about(kind), f"in a job of kind {kind} in the last day, {gap}") for kind, gap in facts.gaps),
     ):
         causes[name].append(cause)
-    found = [alert_finding(name, _listed(texts)) for name, texts in causes.items()]
+    found = [alert_finding(name, listed(texts)) for name, texts in causes.items()]
     if stalls := [*facts.obstacles, *unsubmitted(facts.schedules)]:
-        says = f"the populator on {facts.leader} needs attention: {_listed(stalls)}"
+        says = f"the populator on {facts.leader} needs attention: {listed(stalls)}"
         found.append(alert_finding(POPULATOR_STALLED.name, says, "see: p2pctl jobs populator"))
     return found
 
@@ -185,6 +185,6 @@ def _series_in_words(kind: str, key: str) -> str:
     return f"kind {kind}" if key == kind else f"kind {kind} with {key.removeprefix(f'{kind} ')}"
 
 
-def _listed(causes: Sequence[str]) -> str:
+def listed(causes: Sequence[str]) -> str:
     more = len(causes) - MOST_NAMED
     return "; ".join(causes[:MOST_NAMED]) + (f"; and {more:,} more" if more > 0 else "")

@@ -28,6 +28,7 @@ from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import definition
 from coordination.queue.tables.access import AccessReads
 from coordination.queue.versions.choosing import shortened
+from coordination.queue.versions.names import Names
 from coordination.queue.versions.rolling_back import RollBackPlan
 
 POPULATOR, LOOP, SCHEDULE, USER = "populator", "loop", "schedule", "user"  # the first word of `Subject.submitter`
@@ -65,9 +66,14 @@ class Recording:
     users a query. They know only unfinished jobs, so this class must see a transition first."""
 
     def __init__(
-        self, run: Callable[..., Any], is_tracked: Callable[[int], bool], schedule_of: Callable[[int], str | None]
+        self,
+        run: Callable[..., Any],
+        is_tracked: Callable[[int], bool],
+        schedule_of: Callable[[int], str | None],
+        names: Names,
     ) -> None:
         self._run, self._is_tracked, self._schedule_of = run, is_tracked, schedule_of
+        self._names = names
         self._subjects = Subjects(run)
         self.is_on = bool(run("SELECT 1 FROM history_start").fetchall())
         self._counted_until: dict[int, int] = dict(run("SELECT seq, counted_ms FROM history_resumed").fetchall())
@@ -167,9 +173,12 @@ class Recording:
             submitter = f"{LOOP} {job.group.removeprefix(_LOOPS)}"
         else:
             submitter = USER
-        if mark is None or not mark["params"]:
+        variant = dict(mark["params"]) if mark is not None else {}
+        if self._names.is_upgraded and submitter != USER and spec.get("publish"):
+            variant[subjects.PUBLISHES] = spec["publish"]
+        if not variant:
             return Subject(subjects.KIND, job.kind, _NO_VARIANT, submitter), spec
-        subject = Subject(subjects.VARIANT, job.kind, json.dumps(mark["params"], sort_keys=True), submitter)
+        subject = Subject(subjects.VARIANT, job.kind, json.dumps(variant, sort_keys=True), submitter)
         return subject if len(subject.variant) <= MOST_VARIANT_CHARS else subject.parent, spec
 
     # -- names and definitions -----------------------------------------------------------------------------------------

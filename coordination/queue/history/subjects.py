@@ -6,6 +6,7 @@ work gives way to recurring work, and idle subjects give way to new ones.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -14,6 +15,8 @@ from coordination.queue.history import moments, steps
 VARIANT, KIND, NAME, CAPACITY, DEFINITION = "variant", "kind", "name", "capacity", "definition"  # the types
 MOST = {VARIANT: 128, KIND: 64, NAME: 128}
 OTHERS = "*"  # stands for what was merged
+PUBLISHES = "@publishes"  # in a variant, beside its params: the name that its jobs publish
+MOST_NAMES_OF_SERIES = 8  # each job may publish a name of its own, and must not push out other series
 IDLE_MS = steps.DAY
 RETIRED_MS = 32 * steps.DAY  # until recurring work gives way to that of users; a monthly schedule keeps its place
 _COLUMNS = "type, name, variant, submitter"
@@ -36,6 +39,14 @@ class Subject(NamedTuple):
             return Subject(KIND, self.name, OTHERS, self.submitter)
         return Subject(KIND, OTHERS, OTHERS, OTHERS) if self.type == KIND else Subject(self.type, OTHERS)
 
+    @property
+    def series(self) -> Subject:
+        """Without the name that its jobs publish."""
+        if self.type != VARIANT or PUBLISHES not in self.variant:
+            return self
+        params = {param: text for param, text in json.loads(self.variant).items() if param != PUBLISHES}
+        return self._replace(type=VARIANT if params else KIND, variant=json.dumps(params, sort_keys=True))
+
 
 class Subjects:
     """On the state machine's connection."""
@@ -49,6 +60,7 @@ class Subjects:
     def id_of(self, subject: Subject, now_ms: int, *, is_recurring: bool = True) -> int:
         """The id under which to record a subject: its own, or that of an ancestor. It is valid until the next call."""
         if subject not in self._ids:
+            self._limit_names(subject, now_ms)
             if not self._make_room(subject, now_ms, is_recurring=is_recurring):
                 return self.id_of(subject.parent, now_ms, is_recurring=is_recurring)
             insert = f"INSERT INTO history_subjects ({_COLUMNS}) VALUES (?,?,?,?) RETURNING id"  # noqa: S608
@@ -59,6 +71,14 @@ class Subjects:
             self._run("UPDATE history_subjects SET is_recurring = 1 WHERE id = ?", (id,))
         return id
 
+    def _limit_names(self, new: Subject, now_ms: int) -> None:
+        """Merges the oldest name of a series into the series itself."""
+        if (series := new.series) != new:
+            of_kind = (known for known in self._ids if known.name == new.name and known != series)
+            named = [known for known in of_kind if known.series == series]
+            if len(named) >= MOST_NAMES_OF_SERIES:
+                self._merge(min(named, key=self._ids.__getitem__), series, now_ms, is_recurring=True)
+
     def _make_room(self, new: Subject, now_ms: int, *, is_recurring: bool) -> bool:
         if new.type not in MOST or new.name == OTHERS:
             return True
@@ -68,13 +88,15 @@ class Subjects:
             least_idle_ms = RETIRED_MS if was_recurring and not is_recurring else IDLE_MS
             for *columns, active_ms in self._run(_IDLEST, (new.type, was_recurring)).fetchall():
                 if (is_recurring and not was_recurring) or now_ms - active_ms >= least_idle_ms:
-                    self._merge(Subject(*columns), now_ms, is_recurring=was_recurring)
+                    idlest = Subject(*columns)
+                    self._merge(idlest, idlest.parent, now_ms, is_recurring=was_recurring)
                     return True
         return False
 
-    def _merge(self, subject: Subject, now_ms: int, *, is_recurring: bool) -> None:
-        parent = self.id_of(subject.parent, now_ms, is_recurring=is_recurring)
-        id = self._ids.pop(subject)
+    def _merge(self, subject: Subject, into: Subject, now_ms: int, *, is_recurring: bool) -> None:
+        parent = self.id_of(into, now_ms, is_recurring=is_recurring)
+        if (id := self._ids.pop(subject, None)) is None:
+            return  # it was merged to make room for `into`
         steps.move(self._run, id, parent)
         moments.move(self._run, id, parent, now_ms)
         self._recurring.discard(id)

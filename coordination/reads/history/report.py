@@ -87,9 +87,11 @@ def _sum(steps: Steps) -> Totals:
 def _work(subject: Subject, steps: Steps) -> r.WorkHistory:
     by, _, name = subject.submitter.partition(" ")
     params = None if subject.variant == OTHERS else json.loads(subject.variant)
+    publishes = params.pop(subjects.PUBLISHES, None) if params else None
     return {
         "kind": subject.name,
         "variant": params and {param: masked_text(value) for param, value in params.items()},
+        "publishes": publishes,
         "by": cast(r.SubmittedBy, by),
         "name": name or None,
         "total": _work_totals(_sum(steps)),

@@ -43,12 +43,13 @@ class WorkStep(WorkTotals):
 
 
 class WorkHistory(TypedDict):
-    """The jobs of one kind and variant that have the same submitter."""
+    """The jobs of one kind and variant that have the same submitter and publish the same name."""
 
     kind: Annotated[str, says("`*`: the kinds that a limit has merged")]
     variant: Annotated[
         dict[str, str] | None, says("the values of `populate.vary`; null: the variants that a limit has merged")
     ]
+    publishes: Annotated[str | None, says("the name that these recurring jobs publish; null: none, or not recorded")]
     by: Annotated[SubmittedBy, says("what submitted the jobs; `*` if a limit has merged them")]
     name: Annotated[str | None, says("name of the loop or schedule")]
     total: WorkTotals

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from coordination.queue.commands import Trouble
@@ -53,6 +53,11 @@ class HistoryReads:
             moments=run(_MOMENTS, (since_ms,)).fetchall(),
             incidents=run(_INCIDENTS, (since_ms,)).fetchall(),
         )
+
+    def gone(self, versions: Iterable[tuple[str, int]]) -> set[tuple[str, int]]:
+        """Those of these names and versions that are withdrawn or were dropped."""
+        query = "SELECT 1 FROM dropped_versions WHERE name = ? AND version = ?"
+        return {version for version in versions if self._run(query, version).fetchall()}
 
     def is_recorded(self) -> bool:
         return bool(self._run("SELECT 1 FROM history_start", ()).fetchall())

@@ -18,8 +18,8 @@ class NameRole(IntEnum):
 
     PROMOTED = 0  # it has a threshold to pass, or is a model by its category or tag
     PUBLISHED = 1  # by a kind or a loop
-    OTHER = 2
-    DATA = 3  # a kind reads many of its versions in one job
+    DATA = 2  # a kind reads many of its versions in one job
+    OTHER = 3  # the definition does not have it
 
 
 class CurrentVersion(NamedTuple):

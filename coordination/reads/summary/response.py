@@ -7,7 +7,10 @@ from typing import Annotated, Literal
 from typing_extensions import TypedDict
 
 from coordination.reads.history.response import DefinitionChange, DroppedVersion, IdleCause, Incident
+from coordination.reads.lags import Lag
 from coordination.responses import AsOf, At, says
+
+Retired = Annotated[bool, says("whether it belongs to recurring work that the definition no longer has")]
 
 
 class ResourceUse(TypedDict):
@@ -43,18 +46,25 @@ class WorkFigures(TypedDict):
 
 
 class VariantSummary(WorkFigures):
+    """One run: the jobs with one submitter and one combination of `vary` that publish one name."""
+
     variant: Annotated[dict[str, str] | None, says("the values of `populate.vary`; null: variants that were merged")]
+    publishes: str | None
+    by: Annotated[str, says("`populator`, `user`, `loop NAME` or `schedule NAME`")]
+    is_retired: Retired
 
 
 class KindSummary(WorkFigures):
-    """The jobs of a kind, from all submitters. Its `number` is the mean of its variants'."""
+    """The jobs of a kind, from all submitters. Its `number` is that of its current run, and null if it has several."""
 
     kind: str
-    variants: Annotated[list[VariantSummary], says("empty if it has none")]
+    is_retired: Retired
+    variants: Annotated[list[VariantSummary], says("its runs, retired ones last; empty if it has one, without `vary`")]
 
 
 class TurningPoint(TypedDict):
-    """A peak or a trough that lies clearly outside the first and the last value. Dropped versions do not count."""
+    """A peak or a trough that lies clearly outside the first and the last value. Dropped and withdrawn versions do
+    not count."""
 
     version: int
     value: float
@@ -65,11 +75,16 @@ class NameSummary(TypedDict):
 
     name: str
     version: int
+    is_retired: Retired
     created_at: At
     age_seconds: float
     published: Annotated[int, says("number of new versions in the period")]
     number: Annotated[ChosenNumber | None, says("null unless a job of the period made this version")]
     turn: Annotated[TurningPoint | None, says("of `number`; null if it has not turned")]
+
+
+class PlayerLag(Lag):
+    series: Annotated[str, says("the players' kind and their values of `vary`, such as `selfplay size=9`")]
 
 
 class Summary(TypedDict):
@@ -80,8 +95,11 @@ class Summary(TypedDict):
     until: At
     recorded_since: Annotated[float | None, says("when the records begin, in unix seconds; null until the first one")]
     use: Annotated[ResourceUse | None, says("null if no worker was recorded")]
-    kinds: Annotated[list[KindSummary], says("those that ran, and those of the populator")]
-    names: Annotated[list[NameSummary], says("promoted models first, and data last; the oldest first among equals")]
+    kinds: Annotated[list[KindSummary], says("those that ran, and those of the populator; retired ones last")]
+    names: Annotated[
+        list[NameSummary], says("promoted models first, retired names last, and otherwise the oldest first")
+    ]
+    lags: list[PlayerLag]
     definitions: list[DefinitionChange]
     drops: Annotated[list[DroppedVersion], says("versions that were dropped by hand, as in a roll-back")]
     incidents: Annotated[list[Incident], says("those that overlap the period")]

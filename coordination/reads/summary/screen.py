@@ -24,6 +24,7 @@ CAUSE_LINES = 3
 NAME_COLUMNS, NUMBER_COLUMNS = 32, 20
 LASTED_COLUMNS = 11
 NOTHING = "-"
+RETIRED = " (retired)"
 IDLE_CAUSES = {
     "no_jobs": "no job was waiting",
     "paused": "recurring work was paused",
@@ -62,6 +63,7 @@ def _sections(summary: r.Summary, zone: tzinfo | None, *, whole: bool, with_vari
     sections = {
         "kind": _kinds(summary, whole=whole, with_variants=with_variants),
         "name": _names(summary["names"], whole=whole),
+        "lag": _lags(summary["lags"], whole=whole),
         "change": _changes(summary, zone, whole=whole),
         "incident": _incidents(summary["incidents"], zone, whole=whole),
     }
@@ -115,22 +117,30 @@ def _kinds(summary: r.Summary, *, whole: bool, with_variants: bool) -> TextSecti
     for kind in kinds:
         variants, first = kind["variants"], len(rows)
         label = kind["kind"] + (f" ({count(len(variants), 'variant')})" if variants and not with_variants else "")
-        rows.append(_work_row(label, kind, has_gpus))
-        rows += [_work_row(f"  {_params(variant)}", variant, has_gpus) for variant in variants if with_variants]
+        rows.append(_work_row(label + RETIRED * kind["is_retired"], kind, has_gpus))
+        rows += [_work_row(f"  {_run(variant, variants)}", variant, has_gpus) for variant in variants if with_variants]
         places.append((first, len(rows)))
     lines = table(rows, numeric=range(1, 7), most_first=None if whole else NAME_COLUMNS)
     by_importance = sorted(range(len(kinds)), key=lambda at: _kind_rank(kinds[at]))
     return TextSection(lines[0], [Item(lines[slice(*places[at])], at) for at in by_importance], weight=3)
 
 
-def _kind_rank(kind: r.KindSummary) -> tuple[bool, float]:
-    """Kinds that completed nothing come first, and then those that took the most time."""
-    return kind["completed"] > 0, -kind["run_seconds"]
+def _kind_rank(kind: r.KindSummary) -> tuple[bool, bool, float]:
+    """Among current kinds, those that completed nothing come first, and then those that took the most time."""
+    return kind["is_retired"], kind["completed"] > 0, -kind["run_seconds"]
 
 
-def _params(variant: r.VariantSummary) -> str:
-    params = variant["variant"]
-    return "other variants" if params is None else " ".join(map("=".join, params.items())) or "other jobs"
+def _run(run: r.VariantSummary, of_kind: Sequence[r.VariantSummary]) -> str:
+    """Its params, and its name or submitter where the params do not tell it from the others."""
+    if run["variant"] is None:
+        return "other variants"
+    words = ["=".join(pair) for pair in run["variant"].items()]
+    alike = [other for other in of_kind if other["variant"] == run["variant"]]
+    if run["publishes"] and (not words or len(alike) > 1):
+        words.append(run["publishes"])
+    if not words or sum(other["publishes"] == run["publishes"] for other in alike) > 1:
+        words.append("other jobs" if run["by"] == "user" else run["by"])
+    return " ".join(words) + RETIRED * run["is_retired"]
 
 
 def _work_row(label: str, work: r.WorkFigures, has_gpus: bool) -> tuple[str, ...]:
@@ -144,11 +154,22 @@ def _names(names: list[r.NameSummary], *, whole: bool) -> TextSection:
     rows = [("NAME", "VERSION", "AGE", "NEW VERSIONS", "RESULT")]
     for row in names:
         result = _number(row["number"], row["turn"])
-        rows.append((row["name"], str(row["version"]), span(row["age_seconds"]), f"{row['published']:,}", result))
+        label = row["name"] + RETIRED * row["is_retired"]
+        rows.append((label, str(row["version"]), span(row["age_seconds"]), f"{row['published']:,}", result))
     others = max(map(width, table([("", *row[1:]) for row in rows], numeric=(1, 2, 3), most_first=None)))
     name_columns = min(max(COLUMNS - others, NAME_COLUMNS), 2 * NAME_COLUMNS)
     head, *lines = table(rows, numeric=(1, 2, 3), most_first=None if whole else name_columns)
     return TextSection(head, [Item([line], at) for at, line in enumerate(lines)], weight=4)
+
+
+def _lags(lags: list[r.PlayerLag], *, whole: bool) -> TextSection:
+    rows = [("PLAYERS", "VERSIONS BEHIND", "MODEL")]
+    for lag in lags:
+        behind = " to ".join(f"{n:,}" for n in sorted({lag["least"], lag["most"]}))
+        rows.append((lag["series"], behind, f"{lag['name']}@{lag['version']}"))
+    head, *lines = table(rows, numeric=(1,), most_first=None if whole else NAME_COLUMNS)
+    furthest_first = sorted(range(len(lags)), key=lambda at: -lags[at]["most"])
+    return TextSection(head, [Item([lines[at]], at) for at in furthest_first], weight=2)
 
 
 def _number(number: r.ChosenNumber | None, turn: r.TurningPoint | None = None) -> str:

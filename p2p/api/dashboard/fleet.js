@@ -65,7 +65,7 @@ export function mount(root, { query: first }) {
   function draw() {
     periods.value = period();
     if (!flows) return;
-    past = history && pastOf(history, flows.steps);
+    past = history && pastOf(history, flows);
     const known = new Map(flows.steps.flatMap((step) => step.variants.map(({ params }) => [inPairs(params), params])).filter(([text]) => text));
     const wanted = known.get(query.get("variant"));
     const steps = flows.steps.map((step) => ({ ...step, variants: step.variants.filter(({ params }) => agree(params, wanted ?? {})) })).filter((step) => step.variants.length);
@@ -75,7 +75,7 @@ export function mount(root, { query: first }) {
     say(omitted, `${plural(flows.omitted_steps, "more step is", "more steps are")} not shown.`);
     say(sums, history ? capacityOf(history.capacity.total) : "");
     graph.update(steps, flows.names, { past, linkTo: (params) => linkWith("variant", inPairs(params)) });
-    models.update(steps, past, query.get("number"));
+    models.update(steps, past, query.get("number"), wanted ?? {});
     incidents.update(history);
   }
 
@@ -106,14 +106,14 @@ function capacityOf({ gpu_seconds, busy_gpu_seconds, cpu_seconds, busy_cpu_secon
   return all ? `${what} were busy for ${count((100 * busy) / all)} % of this period` : "";
 }
 
-/** The charts. The steps at the end of the definition come first, because they judge the work of the others. */
+/** The charts. The steps at the end of the definition come first, because they judge the work of the others. Retired runs come last. */
 function modelsPart(linkWith) {
   const [tabs, charts, note] = [h("p", { class: "links numbers" }), h("div", { class: "trends" }), h("p", { class: "dim" })];
   const showCharts = list(charts, ({ key }) => key, trend);
   const node = h("section", { class: "card", "aria-label": "Models", hidden: true }, h("div", { class: "row" }, h("h2", {}, "Models"), h("span", { class: "push" }), marksLegend()), tabs, charts, note);
   return {
     node,
-    update(steps, past, wanted) {
+    update(steps, past, wanted, params) {
       node.hidden = !past;
       if (!past) return;
       const measured = steps.toReversed().map((step) => ({ step, key: `${step.type} ${step.name}`, number: past.chosenOf(step) })).filter(({ number }) => number);
@@ -121,13 +121,14 @@ function modelsPart(linkWith) {
       const current = all.length > MOST_TOGETHER && (measured.find(({ key }) => key === wanted) ?? measured[0]).key;
       const hasTabs = Boolean(current) && measured.some(({ step }) => step.variants.length > 1);
       const shown = all.filter(({ key }) => !hasTabs || key === current);
-      const isSmall = shown.length > MOST_LARGE;
+      const ofVariants = shown.flatMap(({ step, key, number, variant }) => past.curvesOf(step, variant, number).map((curve, at) => ({ title: titleOf(step, variant), ...curve, key: `${key} ${inPairs(variant.params)} ${at}` })));
+      const curves = [...ofVariants, ...past.retiredCurves(params)];
+      const isSmall = curves.length > MOST_LARGE;
       tabs.hidden = !hasTabs;
       if (changed(tabs, measured.map(({ key, number }) => [key, number]), current, linkWith("number"))) place(tabs, measured.map(({ step, key, number }) => h("a", { class: "button", href: linkWith("number", key), "aria-current": key === current && "true" }, `${step.name}: ${number}`)));
       attr(charts, "class", isSmall ? "trends small" : "trends");
-      const curves = shown.slice(0, MOST_SMALL).map(({ step, key, number, variant }) => ({ ...past.curveOf(step, variant, number), key: `${key} ${inPairs(variant.params)}`, title: titleOf(step, variant), from: past.from, until: past.until, isSmall }));
-      showCharts(curves);
-      say(note, !all.length ? "No job has reported a number in this period. Numbers come from a job's result.json or its metrics." : shown.length > MOST_SMALL ? `${count(shown.length - MOST_SMALL)} more are not shown. Choose a variant to see its charts.` : "");
+      showCharts(curves.slice(0, MOST_SMALL).map((curve) => ({ ...curve, from: past.from, until: past.until, isSmall })));
+      say(note, !curves.length ? "No job has reported a number in this period. Numbers come from a job's result.json or its metrics." : curves.length > MOST_SMALL ? `${count(curves.length - MOST_SMALL)} more are not shown. Choose a variant to see its charts.` : "");
       note.hidden = !note.textContent;
     },
   };

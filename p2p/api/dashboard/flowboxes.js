@@ -64,7 +64,17 @@ function detailsOf(variants, linkTo) {
     return h("p", { class: first.state === "stopped" ? "cause" : "dim" }, whose, middle(first.why, 300), job);
   });
   const others = causes.slice(MOST_CAUSES).flat().length;
-  return [...progress, ...rows, others && h("p", { class: "dim" }, `Choose a variant to see the causes of ${plural(others, "other")}.`)];
+  return [...progress, ...lagRows(variants, label), ...rows, others && h("p", { class: "dim" }, `Choose a variant to see the causes of ${plural(others, "other")}.`)];
+}
+
+/** How far the players are behind their models. Of many variants, those that lag most. */
+function lagRows(variants, label) {
+  const lags = variants.flatMap((variant) => variant.lags.map((lag) => ({ ...lag, variant })));
+  const shown = lags.length > MOST_ROWS ? lags.toSorted((a, b) => b.most - a.most).slice(0, MOST_ROWS) : lags;
+  return shown.map(({ variant, name, version, least, most }) => {
+    const behind = least < most ? `${count(least)} to ${count(most)} versions` : plural(most, "version");
+    return h("p", { class: "dim lag" }, label(variant) && [label(variant), ": "], `${behind} behind ${name}@${version}`);
+  });
 }
 
 /** A trigger's row already says what its variant waits for. */

@@ -17,7 +17,7 @@ export function marksLegend() {
   return h("span", { class: "legend" }, Object.entries(SHAPES).map(([type, d]) => h("span", { class: "key" }, svg("svg", { width: 12, height: 12, viewBox: "-6 -6 12 12", "aria-hidden": "true" }, svg("path", { class: type, d })), type)));
 }
 
-/** Creates a chart for `list`. `update` takes a result of `curveOf`, with `title`, the period `from` and `until`, and `isSmall`. */
+/** Creates a chart for `list`. `update` takes a result of `curvesOf`, with `title`, the period `from` and `until`, and `isSmall`. */
 export function trend() {
   const [title, about, latest, reading] = [h("span", { class: "title" }), h("span", { class: "dim" }), h("strong", { class: "push" }), h("span", { class: "reading" })];
   const scales = svg("svg", { class: "scales", "aria-hidden": "true" });
@@ -68,7 +68,7 @@ export function trend() {
       shown = { ...curve, across, down };
       say(title, curve.title);
       say(about, isSmall ? curve.number : `${curve.number}${curve.condition}`);
-      say(latest, points.length ? `${isSmall ? "" : "latest "}${figure(points.at(-1).last)}` : "no results").title = "The latest result";
+      say(latest, resultOf(curve)).title = curve.reverted ? "The result of the current version. Later ones were withdrawn or dropped." : "The latest result";
       line.setAttribute("d", points.length ? `M${through(points, "mean")}${points.length === 1 ? "h0" : ""}` : "");
       band.setAttribute("d", points.length ? `M${through(points, "max")}L${through(points.toReversed(), "min")}Z` : "");
       place(scales, [
@@ -85,6 +85,11 @@ export function trend() {
       if (!details.contains(document.activeElement)) fillTable(); // new rows would reset the scroll position
     },
   };
+}
+
+function resultOf({ points, reverted, isSmall }) {
+  if (reverted) return reverted.value === undefined ? "rolled back" : `${isSmall ? "" : "back at "}@${reverted.version}: ${figure(reverted.value)}`;
+  return points.length ? `${isSmall ? "" : "latest "}${figure(points.at(-1).last)}` : "no results";
 }
 
 export function minute(at) {

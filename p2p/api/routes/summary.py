@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC
+from functools import partial
 
 from aiohttp import web
 
+from coordination.leader.monitoring import present_work
 from coordination.reads.summary import compute, names, screen
 from coordination.reads.summary.response import Summary
 from p2p.api.routes.fleet_history import CHECKED, SINCE, history_of
@@ -33,7 +35,7 @@ _ANSWER = DeclaredAnswer(media=f"{TEXT}, {JSON}", about=f"JSON with `Accept: {JS
 @operation("fleetSummary", _ANSWER, query=(SINCE, ALL, *FRESHNESS), beyond=CHECKED)
 async def summary(request: web.Request) -> Json[Summary] | web.Response:
     """Returns what happened in a period, as one screen of text. It shows how busy the GPUs were, the work of each kind,
-    the current models, the deploys and the incidents. Times in the text are in UTC."""
+    the current models, the players' lag, the deploys and the incidents. Times in the text are in UTC."""
     found = await _summary(request)
     response = answer(request, found, as_of=found["as_of"], headers={"Vary": "Accept"})
     if JSON not in request.headers.get("Accept", ""):
@@ -51,9 +53,7 @@ async def _summary(request: web.Request) -> Summary:
     history = await history_of(request, since=since)
     if (recorded_since := history["recorded_since"] or 0) > history["since"]:
         history = await history_of(request, since=recorded_since)  # a shorter period has finer steps
-    kinds, published = node_context.dispatcher.kinds, [row["name"] for row in history["names"]]
+    kinds = node_context.dispatcher.kinds
     declared = await asyncio.to_thread(names.declared_roles, kinds)
-    versions = await node_context.dispatcher.ask(lambda reader: names.current_versions(reader, declared, published))
-    populated = [name for name, kind in kinds.by_name.items() if kind.populate is not None]
-    present = compute.Present(populated, declared, versions, as_of)
+    present = await node_context.dispatcher.ask(partial(present_work.read, kinds, declared, history, as_of))
     return await asyncio.to_thread(compute.summarize, history, present, since)

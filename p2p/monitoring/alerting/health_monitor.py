@@ -11,7 +11,7 @@ from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import LeaseVerdict
-from coordination.leader.monitoring import recurring_facts, recurring_work, takeover
+from coordination.leader.monitoring import recurring_facts, recurring_work, stagnation, takeover
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.operation_results import QueueFigures
 from coordination.operations import Operations
@@ -84,6 +84,7 @@ class HealthMonitorLoop(Loop):
         waiting = await self._operations.pending_jobs() if status["pending"] else []
         populator = await self._operations.populator(with_targets=False)
         recurring = recurring_work.check(await recurring_facts.gather(self._dispatcher, populator, self._node))
+        recurring += stagnation.findings(await self._operations.stagnations())
         name = await self._name_of(stalled[0].lease.job) if stalled else ""
         if self._dispatcher.leads:
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())

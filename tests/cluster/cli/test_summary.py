@@ -52,3 +52,18 @@ def test_curl_and_p2pctl_show_the_work_the_models_the_changes_and_the_incidents(
     for options in (["--since", "yesterday"], ["--since", "2999-01-01"], ["--all"]):
         failed = p2pctl("status", *options, via=node)
         assert (failed.code, "--since" in failed.err) == (USAGE, True), failed.err
+
+
+def test_players_with_a_fixed_seed_are_reported_by_one_alert_and_by_the_populator(start_node, tmp_path: Path) -> None:
+    play = {"command": ["sh", "-c", "echo e4 > games"], "outputs": ["games"], "publish": "games", "keep": 1}
+    (file := tmp_path / "fixed.yaml").write_text(
+        yaml.safe_dump({"kinds": {"play": play | {"populate": {"pending": 4}}}})
+    )
+    node: NodeProcess = start_node("--jobs-file", str(file))
+
+    def alerts() -> list[str]:
+        return [row["alert"] for row in node.request("GET", "/alerts")[1].get("alerts", ()) if row["source"] == "work"]
+
+    wait_until(alerts)
+    assert alerts() == ["not_learning:play"]
+    assert "populate.seed_param" in p2pctl("jobs", "populator", via=node).out

@@ -11,6 +11,7 @@ from coordination.reads.summary import screen
 from coordination.reads.summary.compute import Present, summarize
 from coordination.reads.summary.layout import COLUMNS
 from coordination.reads.summary.names import CurrentVersion, NameRole
+from coordination.reads.summary.runs import DeclaredRun
 from coordination.widths import width
 
 HOUR, DAY = 3_600, 86_400
@@ -56,7 +57,7 @@ def step(hour, completed, failed=0, **values):
 
 
 def work(kind, steps, by="populator", **variant):
-    return {"kind": kind, "variant": variant, "by": by, "name": None, "steps": steps}
+    return {"kind": kind, "variant": variant, "publishes": None, "by": by, "name": None, "steps": steps}
 
 
 def incident(hour, seconds, subject, cause, type="alert", *, is_over=True, severity="warning"):
@@ -69,8 +70,10 @@ def publication(name, version, **numbers):
     return {"at": START + version * HOUR, "name": name, "version": version, "numbers": numbers}
 
 
-def text(recorded, versions=(), populated=(), *, whole=False, since=START):
-    summary = summarize(recorded, Present(populated, (), versions, AS_OF), since)
+def text(recorded, versions=(), populated=(), *, whole=False, since=START, lags=()):
+    series = [*((row["kind"], row["variant"]) for row in recorded["work"]), *((kind, {}) for kind in populated)]
+    runs = [DeclaredRun(kind, "populator", None, params, "", "".__eq__) for kind, params in series]
+    summary = summarize(recorded, Present(runs, (), versions, AS_OF, lags=lags), since)
     return screen.render(summary, UTC, whole=whole, how_to_see_all="add all=1 to the query.")
 
 
@@ -106,7 +109,7 @@ From 2026-01-01 00:00 to 2026-01-08 00:00 UTC (7 d): 2 incidents, 1 ongoing.
 The GPUs were 83% busy (1,400 of 1,680 GPU hours). Idle: 12% because nodes were away, 5% because no job was waiting.
 
 KIND       COMPLETED  FAILED  RETRIED  PER HOUR  TREND  GPU HOURS  RESULT
-gauntlet           3       2        0     0.018      -       0.05  win_rate 0.7 -> 0.55
+gauntlet           3       2        0     0.018      -       0.05  -
   size=13          1       0        0     0.006      -      0.017  win_rate 0.5
   size=9           2       2        0     0.012      -      0.033  win_rate 0.9 -> 0.6
 selfplay       2,100       0        0        12   +50%         35  250 games per hour
@@ -133,6 +136,16 @@ def test_rates_and_trends_count_only_the_time_since_the_records_begin():
     first, second, *_ = text(young)
     assert "when the records begin" in first
     assert second == "The CPUs were 100% busy (1 of 1 CPU hours)."
+
+
+def test_work_without_a_recorded_name_is_current_until_its_series_has_one():
+    earlier, named = work("train", [step(1, 1, elo=9)]), work("train", [step(2, 1, elo=1)]) | {"publishes": "net"}
+    present = Present([DeclaredRun("train", "populator", None, {}, "net", "net".__eq__)], (), (), AS_OF)
+    (before,), (after,) = (
+        summarize(history(work=rows), present, START)["kinds"] for rows in ([earlier], [earlier, named])
+    )
+    assert (before["number"]["last"], before["variants"]) == (9, [])
+    assert [(run["number"]["first"], run["is_retired"]) for run in after["variants"]] == [(1, False), (9, True)]
 
 
 @pytest.mark.parametrize(
@@ -199,8 +212,9 @@ def test_any_history_fits_on_a_screen_stays_text_and_counts_what_it_omits(seed):
         left_out=[rng.choice(TEXTS)] * rng.randrange(2),
     )
     versions = [CurrentVersion(f"name-{n}-{'n' * rng.randrange(190)}", n, START, NameRole.OTHER) for n in range(names)]
+    lags = [{"series": rng.choice(TEXTS), "name": "m" * 190, "version": 1, "least": 0, "most": n} for n in range(names)]
 
-    lines, whole = text(year, versions), text(year, versions, whole=True)
+    lines, whole = text(year, versions, lags=lags), text(year, versions, whole=True, lags=lags)
 
     assert len(lines) <= screen.LINES
     assert max(map(width, lines)) <= COLUMNS
