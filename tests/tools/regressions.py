@@ -257,6 +257,20 @@ FAULTS: dict[str, Fault] = {
         "elif True:",
         "tests/unit/coordination/leader/series/test_resuming.py::test_completion_under_an_earlier_definition_does_not_end_a_pause",
     ),
+    "players repeat their outputs for ever without an alert": Fault(
+        "3041b208",
+        "coordination/queue/versions/making.py",
+        "    if verdict == verdicts.NEW:",
+        "    if verdict != verdicts.REJECTED:",
+        "tests/unit/coordination/leader/series/test_learning.py::test_players_that_keep_repeating_their_outputs_are_reported",
+    ),
+    "a gate promotes nothing for ever without an alert": Fault(
+        "3041b208",
+        "coordination/queue/versions/making.py",
+        "            _note_verdict(run, kind, job, item, None)",
+        "            pass",
+        "tests/unit/coordination/leader/series/test_learning.py::test_gate_is_reported_from_its_twentieth_rejection_until_a_promotion",
+    ),
     "a schedule is skipped for ever without an alert": Fault(
         "034eb714",
         "coordination/leader/auto_submit/schedules.py",
