@@ -104,8 +104,7 @@ def unmet(thresholds: Mapping[str, Bounds], result: bytes | None, metrics: bytes
 
 def judged(thresholds: Mapping[str, Bounds], result: bytes | None, metrics: bytes | None) -> dict[str, float]:
     """The value of each threshold's number, for a job that `unmet` could judge."""
-    written = _result_values(result, thresholds)
-    given = _final_values(metrics) if written is None else written
+    given = _result_values(result, thresholds) or _final_values(metrics)
     return {name: _number(given[name][0]) for name in thresholds}
 
 
