@@ -207,6 +207,8 @@ def test_job_outputs_and_named_files(api: Described) -> None:
     assert api.ask("POST", "/delete-job-files", {"ids": [job]})["jobs"] == 1
     assert api.ask("GET", f"/jobs/{job}")["files_deleted"]["logs"]
     api.ask("POST", "/delete-job-files", {"ids": ["none"]}, status=404)
+    api.ask("DELETE", "/files/data/x", status=409)
+    api.ask("POST", "/files/data/x@1/tags", {"pinned": False})
     assert api.ask("DELETE", "/files/data/x")["dropped"] == 1
     api.ask("GET", "/files/data/x", status=404)
 

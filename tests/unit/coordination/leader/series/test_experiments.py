@@ -2,6 +2,7 @@
 
 import json
 from collections import Counter
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -212,6 +213,14 @@ async def test_param_that_fills_a_credential_is_sealed_in_the_job(fleet):
     spec |= sealing.sealed_fields(spec, seal)
     assert "hunter" not in SEALED.sub("", json.dumps(spec))
     assert (spec["name"], spec["params"]["n"]) == ("as ***", 1)
+
+
+async def test_param_that_fills_a_credential_of_its_kind_is_sealed_in_a_schedule(fleet):
+    await fleet.define("kinds: {a: {command: [x], env: {DB_PASSWORD: '{p}'}, params: {p: none}}}")
+    fleet.dispatcher.sealer = AsyncMock(return_value=Mock(for_user=lambda user: seal))
+    await fleet.scheduler.put("nightly", {"cron": "0 3 * * *", "job": {"kind": "a", "params": {"p": "hunter2"}}})
+    (body,) = fleet.reader.series.schedules_of_users()
+    assert json.loads(body)["job"] == {"kind": "a", "params": {"p": seal("hunter2")}}
 
 
 async def test_shell_of_a_job_gets_its_credential_and_not_the_mask(fleet):
