@@ -19,7 +19,7 @@ from bench.harness import ROOT
 
 
 class OneFolder:
-    """Each kind has either `populate.total`, or a `populate.after` with one name."""
+    """The kinds are in the order of their stages. Each has `populate.total`, or a `populate.after` with one name."""
 
     def __init__(self, folder: Path, kinds: dict[str, Any]) -> None:
         self._folder, self._kinds = folder, kinds
@@ -30,10 +30,10 @@ class OneFolder:
 
     def run(self, slots: int) -> dict[str, list[Path]]:
         """Runs until nothing is due. Returns the versions of each name."""
-        by_priority = sorted(self._kinds, key=lambda name: -self._kinds[name]["priority"])
+        last_first = list(reversed(self._kinds))
         with ThreadPoolExecutor(slots) as threads:
             while True:
-                while len(self._running) < slots and (name := next(filter(self._is_due, by_priority), None)):
+                while len(self._running) < slots and (name := next(filter(self._is_due, last_first), None)):
                     self._running[threads.submit(_run_program, *self._prepare(name))] = name
                 if not self._running:
                     return self._versions

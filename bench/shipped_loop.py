@@ -1,7 +1,7 @@
 """Compares the loop of ``config/jobs.yaml`` on three nodes with the same programs in one folder.
 
 Both sides play the same number of games on the same cores, with one program on each core at a time. They run one after
-the other. `bench.one_folder` applies the loop's triggers, priorities and gate without the orchestrator. All jobs are
+the other. `bench.one_folder` applies the loop's triggers, stages and gate without the orchestrator. All jobs are
 made longer by the factor that gives a player ``--job-seconds`` of CPU time with a trained network.
 
 The *share of slot time* is the time in which a core ran none of the programs, from the start of the first player to
@@ -50,6 +50,7 @@ from tests.support.shipped_loop import (
 NODES = 3
 MOST_SHARE = 0.03
 LOOK_SECONDS = 2.0
+TRIGGER = shipped_kinds()[TRAINING]["populate"]["after"][f"{GAME}-games"]
 # Appends the program's kind, start and end to a file. Its arguments are that file, the kind and the command.
 TIMED = 'file=$0 kind=$1; shift; start=$(date +%s.%N); "$@" && echo "$kind $start $(date +%s.%N)" >> "$file"'
 
@@ -66,12 +67,14 @@ class Side(NamedTuple):
     seconds: float
     player_seconds: float
     trainings: int
+    training_delay_seconds: float  # the longest
     idle_share: float  # of slot time
     accuracy: float | None
 
     def __str__(self) -> str:
         work = f"{self.seconds:.0f} s, {self.player_seconds:.0f} s per player, {self.trainings} trainings"
-        return f"{work}; {self.idle_share:.2%} of slot time without a program"
+        delay = f"each within {self.training_delay_seconds:.2f} s of a player's exit"
+        return f"{work}, {delay}; {self.idle_share:.2%} of slot time without a program"
 
 
 def player_cpu_seconds(kinds: dict[str, Any]) -> float:
@@ -141,6 +144,14 @@ def idle_share(runs: list[Run], slots: int) -> float:
     return 1 - busy / (slots * (last - first))
 
 
+def delay_of(training: Run, runs: list[Run]) -> float:
+    """The time from the exit of the player that triggered it, or of the previous training if that was later."""
+    previous = [run for run in runs if run.kind == TRAINING and run.start < training.start]
+    used_until = max((run.start for run in previous), default=0.0)
+    exits = sorted(run.end for run in runs if run.kind == SELFPLAY and used_until < run.end < training.start)
+    return training.start - max([*exits[:TRIGGER], *(run.end for run in previous)])
+
+
 def side_of(folder: Path, slots: int) -> Side:
     lines = map(str.split, (folder / "times").read_text().splitlines())
     runs = [Run(kind, float(start), float(end)) for kind, start, end in lines]
@@ -148,6 +159,7 @@ def side_of(folder: Path, slots: int) -> Side:
         seconds=max(run.end for run in runs) - min(run.start for run in runs),
         player_seconds=mean(run.end - run.start for run in runs if run.kind == SELFPLAY),
         trainings=sum(run.kind == TRAINING for run in runs),
+        training_delay_seconds=max((delay_of(run, runs) for run in runs if run.kind == TRAINING), default=0.0),
         idle_share=idle_share(runs, slots),
         accuracy=measured_accuracy(load_rules(GAME), GAME, load_model(folder / "best/network.npz")),
     )

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import threading
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from http import HTTPStatus
@@ -23,6 +23,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.kinds import Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
+from coordination.leader.auto_submit.forecast import coming_versions, expected_jobs
 from coordination.leader.auto_submit.health import NOTHING_RUNS, SWITCHED_OFF, PopulatorHealth
 from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, WantedJobs, targets, wanted_of
 from coordination.leader.auto_submit.standing import SubmissionState
@@ -30,6 +31,7 @@ from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import failing_work, stagnation
 from coordination.leader.monitoring.flow_states import PopulatorView
+from coordination.queue.commands import NewJob
 
 WAIT_SECONDS = 0.01
 MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
@@ -91,6 +93,7 @@ class Populator:
     def when_ready(self, callback: Callable[[], None]) -> None:
         """Calls `callback` when there may be jobs to add before the next interval."""
         self.loops.on_ready = callback
+        self._dispatcher.placement.forecaster = self
         self._dispatcher.definitions.on_change.append(callback)
         self._dispatcher.hooks.rolled_back.append(callback)
 
@@ -104,6 +107,21 @@ class Populator:
         self._dispatcher.hooks.job_completed.append(check_triggers)
         self._dispatcher.hooks.files_put.append(check_triggers)
 
+    def wake(self) -> None:
+        self.loops.on_ready()
+
+    async def forecast(self, storing: Collection[str]) -> dict[str, NewJob]:
+        """See `coordination.leader.expected_jobs`. It does not wait for a turn that is in progress."""
+        # Read first, so that a version that is published between the two reads is not missed.
+        coming = await coming_versions(self._dispatcher, storing)
+        kinds = self._dispatcher.kinds.by_name
+        counts = {
+            name: have
+            for name, have in (await self._counts()).items()
+            if name in kinds and name not in self._rejected and not self._missing_package(kinds[name])
+        }
+        return await expected_jobs(self._dispatcher, counts, coming, self._totals)
+
     def _end_delays(self) -> None:
         """A new definition may be the fix for a paused kind, which must not wait for an hour."""
         if self.leads:
@@ -115,7 +133,10 @@ class Populator:
 
     async def populate_by_itself(self) -> int:
         """The periodic form of `populate`. `health` reports the kinds that it cannot submit."""
-        return await self._one_by_one(force=False, by_hand=False)
+        try:
+            return await self._one_by_one(force=False, by_hand=False)
+        finally:
+            self._dispatcher.rounds.expected.note_turn()
 
     async def populate(self, *, force: bool = False) -> int:
         """Submits the missing jobs and returns their number. Errors of the submission propagate."""

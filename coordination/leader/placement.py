@@ -12,6 +12,7 @@ from coordination.leader import trust_rules
 from coordination.leader.attempts import grace_ms_of
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
+from coordination.leader.expected_jobs import ExpectedJobs, Forecaster
 from coordination.leader.leases import StopNotice
 from coordination.leader.next_hosts import NextHosts
 from coordination.leader.node_maintenance import NodeMaintenance
@@ -55,6 +56,7 @@ class Placement:
         self._ahead: SeenLanes | None = None  # what the apply thread saw after its newest entries
         self.claims = {"jobs": 0, "nothing": 0}  # claim responses since the start, with and without jobs
         self.jobs_handed_out = 0
+        self.forecaster: Forecaster | None = None  # set by a populator that runs by itself
 
     def new_rounds(self) -> PlacementRounds:
         """The placement state for a new term, with no nodes, running attempts or past usage."""
@@ -67,6 +69,7 @@ class Placement:
         return PlacementRounds(
             Planner(candidates, FairShares(self._group_weights, leader.kinds.floors), self._policy),
             leader.leases,
+            ExpectedJobs(lambda: leader.kinds, lambda: self.forecaster, self._clock.mono_ms),
             lanes=partial(self.restores.lanes, self._changed_lanes),
             propose=leader.propose,
             give_back=leader.release_in_progress,

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable,
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import groupby
+from itertools import count, groupby
 from typing import Any, NamedTuple, cast
 
 from config import json_text
@@ -34,6 +34,7 @@ from coordination.jobs.spelling import RECURRING
 from coordination.jobs.values.kept_paths import KEPT
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
+from coordination.leader.expected_jobs import ExpectedJob, ExpectedJobs
 from coordination.leader.leases import AttemptId, Exit, Lease, LeaseTable
 from coordination.leader.proposals import entry_slices
 from coordination.leader.route_checks import RouteCheckScheduler
@@ -54,7 +55,8 @@ from coordination.scheduling.trust import NO_RULES, Trust
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # heads read per lane at a time; at least as many as one worker could take
-NEW = -1  # the lane of a job that is still to be submitted
+NEW = -1  # the lane of a job that is still to be submitted; those of expected jobs have lower numbers
+EXPECTED_SEQ = 1 << 60  # expected jobs are numbered from here, so that they are the youngest
 
 
 class WorkerCapacity(NamedTuple):
@@ -112,6 +114,7 @@ class PlacementRounds:
         self,
         planner: Planner,
         leases: LeaseTable,
+        expected: ExpectedJobs,
         *,
         lanes: Callable[[int, int], Awaitable[ChangedLanes]],
         propose: Callable[[c.Command], Awaitable[Any]],
@@ -124,7 +127,7 @@ class PlacementRounds:
     ) -> None:
         """`lanes(limit, since)` reads the changed lanes. `give_back` releases jobs that no worker received. `arrived`
         is called for every placed job. `is_upgraded` tells whether all voters run this release."""
-        self.planner, self._leases = planner, leases
+        self.planner, self._leases, self.expected = planner, leases, expected
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
         self._is_upgraded = is_upgraded
         self._bars_outdated = False  # the value of `is_upgraded` that the planner's nodes follow
@@ -151,12 +154,15 @@ class PlacementRounds:
         self._rounds_task: asyncio.Task[None] | None = None
         self._closed = False
         leases.on_drop = self._dropped
+        expected.on_forecast = self._note_forecast
 
     # -- capacities and claims --------------------------------------------------------------------------------------
 
     def update_capacity(self, capacity: WorkerCapacity) -> None:
         """A worker has reported its capacity."""
         worker = capacity.free.node
+        if worker not in self.capacities:
+            self.expected.note_worker(worker)
         self.capacities[worker] = capacity
         if capacity.leaves_in_ms is not None:
             self._leaves_ms[worker] = self._mono_ms() + capacity.leaves_in_ms
@@ -177,6 +183,7 @@ class PlacementRounds:
             running = self.planner.running.get(worker, {}).get(exited.job)
             if running is not None and running.attempt == exited.attempt and not exited.holds_resources:
                 self.planner.ended(exited.job, worker, self._mono_ms())
+                self.expected.note_exit(exited.job, running.kind, worker)
                 has_released = True
         return has_released
 
@@ -255,6 +262,7 @@ class PlacementRounds:
     def close(self) -> None:
         """Ends the term. Claims whose decisions are being committed return when the outcome is known."""
         self._closed = True
+        self.expected.close()
         self._leases.on_drop = lambda held: None
         self.nudge_all()
 
@@ -288,7 +296,13 @@ class PlacementRounds:
 
     def _dropped(self, lease: Lease) -> None:
         self.planner.ended(lease.job, lease.worker, self._mono_ms())
+        self.expected.note_end(lease.job, lease.kind, lease.worker)
         self._reconsider(lease.worker)
+
+    def _note_forecast(self, workers: list[str], has_changed: bool) -> None:
+        self._stale.update(workers)
+        if workers or has_changed:
+            self.wake(everything=has_changed)
 
     def _reconsider(self, worker: str) -> None:
         self._stale.add(worker)
@@ -367,7 +381,9 @@ class PlacementRounds:
                     await asyncio.sleep(0)
                     continue
                 for claim in impatient:
-                    if self._is_parked(claim):
+                    if claim.worker in self.expected.waiting_workers:
+                        self._impatient.append(claim)  # this round has left it out
+                    elif self._is_parked(claim):
                         self._answer_empty(claim)
         finally:
             self._rounds_task = None
@@ -378,6 +394,7 @@ class PlacementRounds:
         """Runs one round. Returns False if another round must follow."""
         if self._reads_all_lanes:
             self._reads_all_lanes, self._lanes_upto = False, 0
+        expected = self.expected.current()  # a job that is submitted during the read may be missing from its result
         update = await self._lanes(self._heads + len(self.endings), self._lanes_upto)
         if self._closed:
             return True
@@ -392,21 +409,45 @@ class PlacementRounds:
             self._set_lane(lane)
         self._note_upgrade()
         thorough, self._all = self._all, False
-        everything = thorough or bool(self._stale)
+        expected |= self.expected.current()
+        everything = thorough or bool(self._stale or expected)
         self._set_nodes()
         if not self.planner.lanes and not self._tasks:
             self.late_features.clear()
         lanes = None if everything else [lane.shape for lane in changed]
-        plan = self.planner.plan(self._mono_ms(), lanes, thorough=thorough)
+        self.planner.stages = self.expected.stages.by_kind
+        if expected:
+            plan = self._plan_around(expected.values(), thorough=thorough)
+        else:
+            plan = self.planner.plan(self._mono_ms(), lanes, thorough=thorough)
         self._carry_out(plan)
         if self.planner.gangs.routes.has_requests:
             self.route_checks.dispatch()
         return not plan.unfinished
 
+    def _plan_around(self, expected: Iterable[ExpectedJob], *, thorough: bool) -> PlacementPlan:
+        """Plans all lanes as if these jobs were pending, and leaves the room that they get unused."""
+        now = self._mono_ms()
+        lanes = dict(zip(count(NEW - 1, -1), expected, strict=False))
+        for lane, job in lanes.items():
+            self._set_lane(ReadyLane(lane, 1, job.requires, (Head(EXPECTED_SEQ - lane, job.priority, lane),)))
+        try:
+            plan = self.planner.plan(now, thorough=thorough)
+        finally:
+            for lane in lanes:
+                self.planner.drop_lane(lane)
+        for assignment in plan.assignments:
+            if assignment.lane in lanes:
+                self.planner.settled(assignment, (), now)
+                self._stale.update(worker for worker, _ in assignment.members)
+        return plan._replace(assignments=[pick for pick in plan.assignments if pick.lane not in lanes])
+
     def place_new(self, seq: int, job: c.NewJob) -> EarlyPlacement | None:
         """Places a job that is about to be submitted as number `seq`, if no other job is pending and a worker can take
         it now. The claim must be the entry directly after the submission, so that it finds this job or none."""
         if self._closed or not self._parked or self.planner.lanes or traits.is_component(job.requires):
+            return None
+        if self.expected.current():
             return None
         self._note_upgrade()
         self._set_nodes()
@@ -449,6 +490,7 @@ class PlacementRounds:
                 heads=heads,
                 count=lane.jobs,
                 completes=completes,
+                is_expected=lane.shape < NEW,
             )
         )
 
@@ -475,7 +517,7 @@ class PlacementRounds:
                     capacity.free,
                     capacity.total,
                     capacity.max_jobs,
-                    waits=worker in self._parked,
+                    waits=worker in self._parked and worker not in self.expected.waiting_workers,
                     pool=capacity.pool,
                     leaves_ms=self._leaves_ms.get(worker, NO_END),
                     features=self.features_of(worker),

@@ -3,7 +3,7 @@
 Start with `planner`. It takes *lanes* (pending jobs with equal requirements) and the free capacity of the nodes, and
 returns assignments, reservations and preemptions:
 
-1. `fair_share` orders the groups, and `shelves` finds the next lane that could use free capacity.
+1. `fair_share` orders the groups, `stages` the kinds, and `shelves` finds the next lane that could use free capacity.
 2. `fit` decides whether a job fits a node. `candidates` keeps the nodes that fit, ranked by `scoring`.
 3. `reservations` holds capacity for a job that fits nowhere yet, based on `running_usage`.
 4. `wall_time` keeps jobs off nodes that leave too soon, and `own_nodes` keeps them off pool nodes that are not needed.

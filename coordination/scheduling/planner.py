@@ -8,7 +8,8 @@ of the other lanes in this order:
 2. within the group, kinds that are below their floor
 3. higher priority
 4. the user with the lowest usage in the group
-5. earlier submission
+5. the later stage in a chain of triggers (`stages`)
+6. earlier submission
 
 Each head gets the best open node (`candidates`). A head that would exceed its user's quota (`quotas`) is skipped: it
 gets no node, no reservation and no preemption. A head gets no node that leaves before its time limit expires
@@ -85,6 +86,7 @@ class Lane:
     heads: Sequence[Head] = ()
     count: int = 0
     completes: bool = False  # its job's other components hold resources, so it must not wait for reservations
+    is_expected: bool = False  # its job has not been submitted yet, so it must not preempt
     at: int = 0  # heads before this one have been decided; they come back only with another `set_lane`
 
     @property
@@ -145,8 +147,8 @@ def spared_until(made_way: int, saves: bool, began_ms: int) -> int:
     return began_ms + (SPARED_MS if saves else SPARED_MS << times)
 
 
-# The place in the order: (group's usage, not below its floor, negated priority, user's usage, job number)
-Key = tuple[float, bool, int, float, int]
+# The order: (group's usage, not below its floor, negated priority, user's usage, negated stage, job number)
+Key = tuple[float, bool, int, float, int, int]
 
 
 class TurnKind(IntEnum):
@@ -240,6 +242,7 @@ class Planner:
         self.safety_net = SafetyNet()
         self._first_user: str | None = None
         self._has_users = False  # whether there has been a second user; until then their usage cannot affect the order
+        self.stages: Mapping[str, int] = {}  # by kind
         self.quotas = Quotas()
         self.holds: Mapping[str, str] = {}  # why an account starts no jobs (`coordination.space.holds`)
         self._quota_freed = False  # whether some user may start more than in the last round
@@ -474,14 +477,14 @@ class Planner:
     def _key(self, lane: Lane, head: Head, this: _Round) -> Key:
         share = self._share(lane.group, this)
         users = self.shares.of_user(lane.group, lane.user, this.now, share) if self._has_users else 0.0
-        return (share, lane.kind not in this.below, -head.priority, users, head.seq)
+        return (share, lane.kind not in this.below, -head.priority, users, -self.stages.get(lane.kind, 0), head.seq)
 
     def _key_on(self, shelf: Shelf, entry: Entry, this: _Round) -> Key:
         share = self._share(shelf.group, this)
         users = 0.0
         if self._has_users and shelf.group is not None:
             users = self.shares.of_user(shelf.group, shelf.user, this.now, share)
-        return (share, shelf.kind not in this.below, entry[0], users, entry[1])
+        return (share, shelf.kind not in this.below, entry[0], users, -self.stages.get(shelf.kind, 0), entry[1])
 
     def _share(self, group: str | None, this: _Round) -> float:
         if group is None:
@@ -606,7 +609,8 @@ class Planner:
         for n in range(at, len(self._order)):
             group = self._order[n]
             if group not in self._moved and group in self.shelves.of:
-                heapq.heappush(turns, LaneTurn((self._share(group, this), False, -ALL, 0.0, 0), n, TurnKind.GROUP))
+                first = (self._share(group, this), False, -ALL, 0.0, 0, 0)
+                heapq.heappush(turns, LaneTurn(first, n, TurnKind.GROUP))
                 return
 
     def _add_urgent(self, turns: list[LaneTurn], this: _Round) -> None:
@@ -627,8 +631,8 @@ class Planner:
             its = self._key_on(shelf, shelf.first(), this)
             if its[:2] > key[:2]:
                 self._add_next_lane(turns, shelf, START, this)
-            elif its[:2] == key[:2]:  # at equal priority, the users' usage decides before the job numbers do
-                seq = key[4] if its[3] == key[3] else -1 if its[3] > key[3] else ALL
+            elif its[:2] == key[:2]:  # at equal priority, the users' usage and the stages decide before the job numbers
+                seq = key[5] if its[3:5] == key[3:5] else -1 if its[3:5] > key[3:5] else ALL
                 self._add_next_lane(turns, shelf, (key[2], seq), this)
 
     def _add_next_lane(self, turns: list[LaneTurn], shelf: Shelf, after: Place, this: _Round) -> None:
@@ -674,7 +678,7 @@ class Planner:
             return
         lane = self.lanes[number]
         head = self._head(lane)
-        undecided = head is not None and head.seq == key[4] and this.blocked.get(number) != head.seq
+        undecided = head is not None and head.seq == key[5] and this.blocked.get(number) != head.seq
         # A lane that has left this shelf has a turn from the one where it is now.
         if head is not None and undecided and (shelf is None or self.shelves.has(shelf, number)):
             fresh = self._key(lane, head, this)
@@ -687,7 +691,7 @@ class Planner:
             if shelf is None or self.shelves.fits(number, self._limits(shelf.family, this)):
                 self._decide(lane, head, fresh, kind, turns, this)
         if shelf is not None:
-            self._add_next_lane(turns, shelf, (key[2], key[4]), this)
+            self._add_next_lane(turns, shelf, (key[2], key[5]), this)
 
     def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[LaneTurn], this: _Round) -> None:
         if self.is_over_quota(lane):
@@ -919,7 +923,7 @@ class Planner:
             reservation.seq = head.seq  # the lane's jobs are identical, and its head may have changed
             if reservation.preempts and reservation.awaited:
                 return
-        waited = this.may_preempt and self._has_waited(lane.number, this)
+        waited = this.may_preempt and not lane.is_expected and self._has_waited(lane.number, this)
         if waited and (reservation is None or not reservation.preempts) and self._preempt(lane, head, this):
             return
         if reservation is None:
@@ -975,7 +979,7 @@ class Planner:
             turn = heapq.heappop(turns)
             yield turn.lane
             assert turn.shelf is not None
-            add_next(turn.shelf, (turn.key[2], turn.key[4]))
+            add_next(turn.shelf, (turn.key[2], turn.key[5]))
 
     def _shelves_upto(self, share: float, this: _Round) -> Iterator[Shelf]:
         """The shelves of all groups with usage up to `share`, and possibly of others."""

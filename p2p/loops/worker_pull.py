@@ -288,6 +288,7 @@ class WorkerPullLoop(Loop):
                 await self._leaving.excuse_terminated()
                 try:
                     await self._outbox.deliver(self.runner)
+                    self._capacity.report_kept_slots()
                 except NO_ANSWER as error:
                     self._failed(error)
                     await self.retries.pause(STEADY.pause_seconds())

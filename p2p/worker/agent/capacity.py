@@ -54,6 +54,7 @@ class CapacityReporter:
         self._features: frozenset[str] = frozenset()  # set before the first claim
         self.takes_jobs = True
         self._exits: tuple[Exit, ...] = ()
+        self._kept_slots = 0  # of the last report; see `_awaited_results`
         self._reported_paused: tuple[AttemptId, ...] = ()
         self._life = secrets.randbits(31)
         self._serial = 0
@@ -71,8 +72,14 @@ class CapacityReporter:
         if self._deferred_at < math.inf:
             self.report()
 
+    def report_kept_slots(self) -> None:
+        """Offers the slots that were kept until the leader had their results."""
+        if self._kept_slots and self._awaited_results() < self._kept_slots:
+            with suppress(Refused):  # there is no leader; the next claim reports the change
+                self.report()
+
     def report(self) -> None:
-        self._deferred_at = math.inf
+        self._deferred_at, self._kept_slots = math.inf, self._awaited_results()
         free, total = self._allocations.free(), self._allocations.total
         if free.features != self._features:
             free = replace(free, features=self._features)
@@ -91,7 +98,14 @@ class CapacityReporter:
         if not self.takes_jobs:
             return -len(self._allocations.jobs)
         slots = self._allocations.free_slots() - sum(exited.holds_resources for exited in self._exits)
-        return min(max(slots, 0), CLAIM_BATCH)
+        return min(max(slots - self._kept_slots, 0), CLAIM_BATCH)
+
+    def _awaited_results(self) -> int:
+        """The number of ended attempts that may trigger a job, and that the leader still takes for running. It counts
+        their resources as taken, but knows the free slots only from this node."""
+        listed = {(exited.job, exited.attempt) for exited in self._exits}
+        jobs = self._allocations.jobs.values()
+        return sum(job.spec.recurring and job.ended and job.key not in listed for job in jobs)
 
     def _just_paused(self) -> tuple[AttemptId, ...]:
         now, jobs = time.monotonic(), self._allocations.jobs.values()
