@@ -14,6 +14,7 @@ from coordination.jobs.states import FINISHED
 from coordination.leader.auto_submit.population import KindCounts, SeriesState, wanted_of
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting.submission import Submission
+from coordination.leader.submitting.validator import are_quick
 from coordination.queue import traits
 from coordination.queue.commands import NewJob
 from coordination.reads.reader import QueueReader
@@ -64,6 +65,6 @@ async def _validated(leader: Dispatcher, body: dict[str, Any]) -> NewJob:
         definition_version=leader.definition_version,
         voters=leader.voters(),
     )
-    await leader.submitter.validator.run(partial(submission.add, body))
+    await leader.submitter.validator.run(partial(submission.add, body), is_quick=are_quick([body]))
     jobs, _ = submission.finish(files=await leader.submitter.versions_of(submission))
     return jobs[0]

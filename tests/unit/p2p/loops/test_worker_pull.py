@@ -752,3 +752,16 @@ async def test_far_worker_gives_up_resources_in_its_first_report_after_the_exit(
     await worker.holds("a")
     worker.runner.report(ended("a", code)._replace(ended_ms=5 + ran_ms))
     assert [exit.job for exit in worker.dispatcher.room.exits if not exit.holds_resources] == released
+
+
+@pytest.mark.parametrize("is_recurring", [False, True])
+async def test_job_that_may_trigger_another_keeps_its_slot_until_the_leader_has_its_result(
+    worker: Worker, is_recurring: bool
+) -> None:
+    await worker.holds("a")
+    allocations = worker.loop.allocations
+    allocations.jobs["a", 1].spec.recurring = is_recurring
+    worker.runner.report(ended("a"))
+    worker.loop.report_features()
+    assert worker.dispatcher.room.max_jobs == allocations.max_jobs - is_recurring
+    await worker.until(lambda: worker.dispatcher.room.max_jobs == allocations.max_jobs)
