@@ -23,6 +23,7 @@ kinds:
     publish: "{game}-games"
     publish_if: has_outputs
     keep: 40
+    priority: 75
     timeout_seconds: 7200
     requires: {cpus: 1, memory_mb: 256}
     prefer: gpus                  # GPU nodes first, if there are any
@@ -36,6 +37,7 @@ kinds:
     outputs: [network.npz]
     publish: "{game}-network"
     keep: 10
+    priority: 100
     timeout_seconds: 86400
     requires: {cpus: 1, memory_mb: 2048}    # the example itself needs only 512
     prefer: memory                # the nodes with the most memory first
@@ -54,6 +56,7 @@ kinds:
     publish: "{game}-best"
     publish_if: {win_rate: 0.53}
     keep: 50
+    priority: 85
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
     populate: {after: {"{game}-network": 1}, seed_param: seed, vary: {game: [hex5]}}
@@ -67,6 +70,7 @@ kinds:
     outputs: [ladder]
     publish: "{game}-ratings"
     keep: 10
+    priority: 80
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
     populate: {after: {"{game}-best": 1}, seed_param: seed, vary: {game: [hex5]}}

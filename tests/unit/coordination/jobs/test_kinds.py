@@ -233,18 +233,18 @@ def test_unreadable_file_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "timeout"),
+    ("name", "priority", "timeout"),
     [
-        ("training", 86_400),
-        ("evaluation", 3_600),
-        ("tournament", 3_600),
-        ("selfplay", 7_200),
-        ("command", None),
+        ("training", 100, 86_400),
+        ("evaluation", 85, 3_600),
+        ("tournament", 80, 3_600),
+        ("selfplay", 75, 7_200),
+        ("command", 50, None),
     ],
 )
-def test_bundled_kinds_have_the_default_priority_and_the_expected_timeout(name: str, timeout: float | None) -> None:
+def test_bundled_kinds_have_the_expected_priority_and_timeout(name: str, priority: int, timeout: float | None) -> None:
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
-    assert shipped.by_name[name].priority == 50
+    assert shipped.by_name[name].priority == priority
     assert shipped.timeout_seconds(name) == timeout
 
 

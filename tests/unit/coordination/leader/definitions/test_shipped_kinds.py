@@ -14,11 +14,11 @@ from coordination.leader.submitting.submission import Submission
 SHIPPED = (ROOT / "config/jobs.yaml").read_text()
 TEMPLATES = """
 kinds:
-  selfplay: {timeout_seconds: 7200, requires: {cpus: 1, memory_mb: 256}, prefer: gpus}
-  training: {timeout_seconds: 86400, requires: {cpus: 1, memory_mb: 2048}, prefer: memory,
+  selfplay: {priority: 75, timeout_seconds: 7200, requires: {cpus: 1, memory_mb: 256}, prefer: gpus}
+  training: {priority: 100, timeout_seconds: 86400, requires: {cpus: 1, memory_mb: 2048}, prefer: memory,
              grace_seconds: 120, preemptible: false}
-  evaluation: {timeout_seconds: 3600, requires: {cpus: 1, memory_mb: 256}, aliases: [gauntlet]}
-  tournament: {timeout_seconds: 3600, requires: {cpus: 1, memory_mb: 256}}
+  evaluation: {priority: 85, timeout_seconds: 3600, requires: {cpus: 1, memory_mb: 256}, aliases: [gauntlet]}
+  tournament: {priority: 80, timeout_seconds: 3600, requires: {cpus: 1, memory_mb: 256}}
 """
 
 
