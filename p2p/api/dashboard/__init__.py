@@ -69,8 +69,8 @@ class Asset:
     type: str
 
 
-# Whole-line comments and indentation, which make up a tenth of the files' size.
-_FOR_READERS = re.compile(rb"^ *//.*$|^ */\*(?s:.*?)\*/$|^ +", re.MULTILINE)
+# Comments and indentation, which make up a tenth of the files' size.
+_FOR_READERS = re.compile(rb"^ *//.*$|(?<=[;,]) // .*$|^ */\*(?s:.*?)\*/$|^ +", re.MULTILINE)
 
 
 def _for_browsers(source: bytes) -> bytes:

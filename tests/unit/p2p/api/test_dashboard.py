@@ -51,7 +51,11 @@ def test_served_scripts_lose_comments_but_keep_line_numbers() -> None:
         in_comment = False
         for line, sent in zip(lines, served, strict=True):
             in_comment = in_comment or line.lstrip().startswith(("//", "/*"))
-            assert sent == ("" if in_comment else line.lstrip(" "))
+            if in_comment:
+                assert sent == ""
+            elif sent != line.lstrip(" "):
+                assert line.lstrip(" ").startswith(f"{sent} // ")
+                assert not any(sent.count(quote) % 2 for quote in '"`'), "a string was taken for a comment"
             in_comment = in_comment and not line.endswith("*/") and not line.lstrip().startswith("//")
 
 
