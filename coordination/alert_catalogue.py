@@ -110,6 +110,10 @@ NOT_LEARNING = AlertType("not_learning:KIND", "work", 13, INFO, 600,
     "Recurring jobs complete, but [keep repeating their outputs](../operating/self-play.md#watch-it), or the last 20 "
     "have not passed their `publish_if`. The message has what they reached.",
     "Give players a `populate.seed_param`. For a gate, check the training and the threshold.")
+SERVICE_FAILING = AlertType("service_failing:JOB", "work", 13, INFO, 600,
+    "A service [does not start with the current version](../guides/services.md#serve-the-newest-model) of an input. "
+    "The message says whether the earlier one is still served.",
+    "Read the log that the message names. Then publish another version, or roll back.")
 VERSIONS_MISSED = AlertType("versions_missed:KIND", "work", 13, INFO, 600,
     "In the last day, a recurring job got a window from which `keep` had deleted versions: `@new` after its kind was "
     "absent or rolled back, or a period such as `@last30d`.", "Raise the `keep` of the kind that publishes the name.")

@@ -536,8 +536,8 @@ class Operations:
                 record["storing"] = [exited.shown(worker) for worker, exited in exits.items()]
             add_warnings(record, snapshot_warnings.of_job(self._dispatcher.leases, record["id"]))
         if record.get("service") and self._dispatcher.leads:
-            port, problem = (
-                lease.readiness_now() if lease is not None and state == "running" else (None, f"it is {state}")
+            port, problem, _ = (
+                lease.readiness_now() if lease is not None and state == "running" else (None, f"it is {state}", 0)
             )
             record |= {"ready": port is not None, "ready_port": port, "why_not_ready": problem}
         return record

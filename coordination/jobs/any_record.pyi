@@ -19,6 +19,7 @@ from coordination.jobs.records import MissingTree
 from coordination.jobs.records import ReceivedSource
 from coordination.jobs.records import Rung
 from coordination.jobs.records import SavedFiles
+from coordination.jobs.records import StandIn
 from coordination.jobs.records import StateCounts
 from coordination.jobs.records import StoringMember
 from coordination.jobs.records import Transition
@@ -55,6 +56,7 @@ class AnyRecord(_Sources, total=False):
     unconfined_on: list[str]
     confined_because: str
     definition_version: int
+    stands_in_for: str
     published: int
     kept: Literal["written", "none"]
     recurring: bool
@@ -90,6 +92,7 @@ class AnyRecord(_Sources, total=False):
     ready: bool
     ready_port: int | None
     why_not_ready: str | None
+    stand_in: StandIn
     members: list[Member]
     components: list[ComponentRow]
     stopping_on: list[str]

@@ -21,7 +21,7 @@ from coordination.jobs.experiments.objective import check_direction
 from coordination.jobs.grids import Grid
 from coordination.jobs.job_fields import DeclaredFields
 from coordination.jobs.limits import ENV_NAME, INPUT_MODE, RESERVED_ENV
-from coordination.jobs.values import environment_files, images, output_paths, publish_if, services
+from coordination.jobs.values import choices, environment_files, images, output_paths, publish_if, services
 from coordination.jobs.values.image_paths import PLAIN
 from coordination.jobs.values.sources import is_in_place
 
@@ -198,6 +198,10 @@ def _check_service(job: JobSpec) -> None:
         raise ValueError("name: a service's name starts with a letter, and has at most 63 letters, digits, - and _")
     if job.share and job.port is None:
         raise ValueError("share: a shared service needs a port (--port), which is the only one that others can reach")
+    for text in job.inputs.values():
+        if choices.is_late(text) and "=" in text:
+            problem = f"a service chooses {text.partition('=')[0][:80]} at each start"
+            raise ValueError(f"inputs: {problem}; to keep one version, write NAME@NUMBER")
     _reject_for(
         job,
         "a service",

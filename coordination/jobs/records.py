@@ -257,6 +257,15 @@ class HowFar(TypedDict):
     seconds_left: Annotated[float | None, says("estimated remaining time at the current rate; null if unknown")]
 
 
+class StandIn(TypedDict):
+    """The job that takes a service's connections while that is not ready."""
+
+    id: str
+    attempt: int
+    worker: str
+    ready_port: Annotated[int | None, says("null while it takes no connections")]
+
+
 class AtRisk(TypedDict):
     """The work that a running job would lose if its node, or one node of its gang, vanished now."""
 
@@ -377,6 +386,7 @@ class _QueuedJob(TypedDict):
     ]
     confined_because: NotRequired[Annotated[str, says("with `unconfined_on`: any reason besides its owner's role")]]
     definition_version: NotRequired[Annotated[int, says(_DEFINITION_VERSION)]]
+    stands_in_for: NotRequired[Annotated[str, says("the service whose connections it takes while that restarts")]]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
     kept: NotRequired[
         Annotated[Kept, says("written: it keeps all that it writes in its working directory; none: nothing from there")]
@@ -422,6 +432,7 @@ class _QueuedJob(TypedDict):
     ready: NotRequired[Annotated[bool, says("only for a service, from the leader: whether it takes connections")]]
     ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
     why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]
+    stand_in: NotRequired[Annotated[StandIn, says("only from `/services`, while a stand-in runs")]]
     members: NotRequired[Annotated[list[Member], says("for a gang, the ranks of its newest attempt")]]
     components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all; omitted by GET /jobs")]]
     stopping_on: NotRequired[

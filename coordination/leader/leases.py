@@ -144,6 +144,8 @@ class Lease:
     interactive: bool = False
     probe: ServiceProbe | None = None  # only for a service
     readiness: Readiness = UNKNOWN  # the result of the service's newest probe
+    probed_at: int = 0  # when that probe began
+    is_leaving: bool = False  # a service that finishes its connections; see `service_updates`
     component: ComponentField | None = None
     report: ComponentReport | None = None  # the newest, and when it arrived
     reported_at: int = 0
@@ -152,8 +154,10 @@ class Lease:
     has_failed: bool = False  # the failure of a component has arrived, and is not journaled yet
 
     def readiness_now(self) -> Readiness:
-        """A service that is being preempted gets no new connections."""
-        return self.readiness if self.preempt_reason is None else Readiness(problem="it is being stopped")
+        """A service that is about to stop gets no new connections."""
+        if self.preempt_reason is not None:
+            return Readiness(problem="it is being stopped")
+        return Readiness(problem="it changes to another model") if self.is_leaving else self.readiness
 
     def apply_spec(self, job: StoredSpec) -> None:
         """Sets the fields that follow from the job's spec."""

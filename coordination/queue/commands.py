@@ -792,6 +792,28 @@ class ExpireVersions:
 
 
 @dataclass(frozen=True, slots=True)
+class StartStandIn:
+    """Adds the job `new_id` as a copy of the running service `id` (`versions.serving`), unless that has a stand-in.
+    It must not run on the node `not_on`."""
+
+    at_ms: int
+    id: str
+    new_id: str
+    not_on: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RestartService:
+    """Makes a service pending without its backoff, if `attempt` is its newest. The node `avoid` ranks last for it."""
+
+    at_ms: int
+    id: str
+    attempt: int
+    reason: str
+    avoid: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Trim:
     """Only in stored entries. It is `TrimSeries`, with pairs of a name and the last version that its readers have
     `used`."""
@@ -938,7 +960,7 @@ Command = (
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
     | PinImage | PinUrl | NoteWaiting | Trim | Watch | Observe | Withdraw | RollBack | MarkVersion | SetKeepRules
-    | TrimSeries | ExpireVersions
+    | TrimSeries | ExpireVersions | StartStandIn | RestartService
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

@@ -72,7 +72,7 @@ from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import keeping, replacing
+from coordination.queue.versions import keeping, replacing, serving
 from coordination.queue.versions.choosing import Gone, Window
 from coordination.queue.versions.names import Names
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
@@ -218,6 +218,8 @@ class QueueState:
             c.TrimSeries: self._on_trim,
             c.ExpireVersions: lambda _, command: self._names.expire(self.now_ms),
             c.Withdraw: self._on_withdraw,
+            c.StartStandIn: self._on_start_stand_in,
+            c.RestartService: self._on_restart_service,
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
             c.KeepLogs: lambda index, command: log_table.add(self._db.executemany, command),
@@ -1803,6 +1805,26 @@ class QueueState:
         self._recording.rolled_back(command, plan, self.now_ms)
         self._remember(command.key, digest, plan)
         return plan
+
+    def _on_start_stand_in(self, index: int, command: c.StartStandIn) -> None:
+        row = self._row(command.id)
+        if row is not None and row.state == S.RUNNING:
+            number = self.next_number
+            if self._make((serving.stand_in_for(self._run, row.seq, command),), {}, {}).created == [True]:
+                serving.copy_pins(self._run, row.seq, number)
+
+    def _on_restart_service(self, index: int, command: c.RestartService) -> None:
+        row = self._row(command.id)
+        if row is None or row.attempt != command.attempt:
+            return
+        if row.state in IN_PROGRESS:
+            if command.avoid:
+                hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
+                row = self._hint(row, hints, command.avoid, 0, retry.ORDINARY._replace(spares=True, lost=command.avoid))
+            self._release(row._replace(failures=0), command.reason)
+        elif row.state == S.WAITING and not row.blockers:
+            self._run("UPDATE jobs SET failures = 0, ready_ms = 0 WHERE seq = ?", (row.seq,))
+            self._wake(row.seq)
 
     def _on_change_access(self, index: int, command: c.ChangeAccess) -> Refused | None:
         refused = access_table.change(self._run, command)

@@ -62,7 +62,7 @@ from coordination.queue.tables.image_pins import ImageReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
 from coordination.queue.tables.url_pins import UrlReads
-from coordination.reads import confinement, older_snapshots, resume_warnings
+from coordination.reads import confinement, older_snapshots, resume_warnings, served_models
 from coordination.reads.cached import CachedReads
 from coordination.reads.cancelled_steps import cancelled_steps, first_number
 from coordination.reads.components import component_job, followed
@@ -180,6 +180,7 @@ class QueueReader:
         self.stored = StoredJobs(self._execute, self.files)
         self.audit = partial(audit_table.newest, self._execute)
         self.services_named = partial(services_named, self._execute)
+        self.service_instances = partial(served_models.instances, self._execute)
         self.ended_services = partial(ended_services, self._execute)
         self.failed_attempts = partial(failed_attempts, self._execute)
         self.next_attempts = partial(next_attempts, self._execute)
@@ -378,6 +379,8 @@ class QueueReader:
         }
         if "kept" in carried:
             record["kept"] = carried["kept"]
+        if "stands_in_for" in carried:
+            record["stands_in_for"] = carried["stands_in_for"]
         if "recurring" in carried:
             record["recurring"] = True
         if error:

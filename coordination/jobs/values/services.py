@@ -26,6 +26,7 @@ class Readiness(NamedTuple):
 
     port: int | None = None
     problem: str | None = None
+    connections: int = 0  # that are open through the cluster
 
 
 UNKNOWN = Readiness(problem="it has not been probed yet")
@@ -47,6 +48,11 @@ def shared_port(record: Mapping[str, Any], user: str | None) -> int | None:
 def key_of(user: str | None, name: str) -> str:
     """The unique key of a service. It makes the queue keep one unfinished service for each user and name."""
     return f"{KEY_PREFIX}{user or ''}/{name}"
+
+
+def stand_in_key(service_id: str) -> str:
+    """The unique key of a service's stand-in. It has no slash, so no name finds it."""
+    return f"{KEY_PREFIX}+{service_id}"
 
 
 def refusal(jobs: Sequence[Any], holders: Mapping[str | None, str]) -> tuple[int, str, str] | None:

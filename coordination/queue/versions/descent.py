@@ -106,14 +106,18 @@ def of_jobs(run: RunStatement, id: str) -> list[Descent]:
 def note_job(run: RunStatement, seq: int, spec: StoredSpec) -> None:
     """Adds the files that job or array number `seq` has got so far: at its submission, when its sources have finished,
     and at its claim. Its versions exist at those times, and may be gone by the time that another job inherits them."""
+    if parts := parts_of(run, spec):
+        named = (given for given in spec.get("inputs", {}).values() if given.get("version") and "choice" not in given)
+        _store(run, seq, parts, "".join(f" {given['name']}@{given['version']} " for given in named))
+
+
+def parts_of(run: RunStatement, spec: StoredSpec) -> list[Descent]:
+    """The descent of each input and source that a spec has got."""
     named = [given for given in spec.get("inputs", {}).values() if given.get("version")]
     sources = [source.get("member", source["job"]) for source in spec.get("from", {}).values() if "trees" in source]
     sources += spec["component"]["ids"].values() if "component" in spec else ()
     parts = [of_versions(run, given["name"], ranges_of(given)) for given in named]
-    parts += [part for id in sources for part in of_jobs(run, id)]
-    if parts:
-        pinned = "".join(f" {given['name']}@{given['version']} " for given in named if "choice" not in given)
-        _store(run, seq, parts, pinned)
+    return parts + [part for id in sources for part in of_jobs(run, id)]
 
 
 def ranges_of(given: Input) -> list[choices.Range]:

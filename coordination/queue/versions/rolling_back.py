@@ -23,12 +23,13 @@ from coordination.errors import Refused
 from coordination.jobs.series import MARK
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
+from coordination.jobs.values.services import UNLIMITED
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
 from coordination.queue.tables.files import FileTable, Version
-from coordination.queue.versions import descent, keep_rules, series
+from coordination.queue.versions import descent, keep_rules, series, serving
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.descent import Cut
 from coordination.queue.versions.keeping import PIN
@@ -63,6 +64,10 @@ _PUBLISHES_WITH_OLD_CODE = (
     f"AND {_SPEC} ->> 'publish' IN (SELECT value FROM json_each(?)) AND {_SPEC} ->> '$.{MARK}.definition' <> "
     "coalesce((SELECT digest FROM streaks WHERE type = 'kind' AND name = j.kind), '')"
 )
+_SERVICES = (
+    "SELECT seq, id, spec FROM tracked_jobs t CROSS JOIN jobs USING (seq) "
+    f"WHERE t.outcome = '' AND max_attempts = {UNLIMITED} ORDER BY seq"
+)
 _PINNED = f"SELECT version FROM version_holds WHERE name = ? AND tag = '{PIN}' AND version BETWEEN ? AND ? ORDER BY 1"
 # Its @new was chosen while one of these versions was withdrawn, so its completion would skip that version.
 _PASSES_OVER = (
@@ -86,6 +91,7 @@ class RollBackPlan(TypedDict):
     emptied: Annotated[list[str], says("names that have no version left until a job or a user adds one")]
     cancelled: Annotated[list[str], says("ids of the first thousand jobs that it cancels")]
     cancelled_count: int
+    restarted: Annotated[list[str], says("ids of the services that restart, because they have a withdrawn version")]
     rewound: list[Rewind]
     surviving_sources: Annotated[
         list[str], says("versions that went into the withdrawn ones, and not into the target; they may be the cause")
@@ -204,7 +210,26 @@ class RollBack:
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
             found.update(job for job in self._jobs_and_arrays("grp = ?", (group,)) if job.is_recurring)
         arrays = {job.id for job in found}
-        return sorted((job for job in found if job.id.rpartition(".")[0] not in arrays), reverse=True)
+        found = {job for job in found if job.id.rpartition(".")[0] not in arrays}
+        services = self._run(_SERVICES, ()).fetchall() if found else ()
+        renewable = {seq for seq, _, spec in services if self._is_renewable(specs.parsed(spec))}
+        return sorted((job for job in found if job.seq not in renewable), reverse=True)
+
+    def _is_renewable(self, service: specs.StoredSpec) -> bool:
+        """Whether a restart leaves a service with nothing that descends from a withdrawn version, but its own files."""
+        lasting = descent.parts_of(self._run, service | {"inputs": serving.unchosen_inputs(service)})
+        return not any(cut.takes(part.highest) for part in lasting for cut in self._cuts)
+
+    def _restarted(self) -> list[str]:
+        """See `coordination.leader.service_updates`."""
+        withdrawn, cancelled = by_name(self._withdrawn), {job.seq for job in self.cancelled}
+        found = []
+        for seq, id, spec in self._run(_SERVICES, ()).fetchall():
+            read = self._run("SELECT name, first, last FROM readings WHERE seq = ?", (seq,)).fetchall()
+            has_withdrawn = any(first <= n <= last for name, first, last in read for n in withdrawn.get(name, ()))
+            if has_withdrawn and seq not in cancelled and serving.STANDS_IN_FOR not in specs.parsed(spec):
+                found.append(id)
+        return found
 
     def _jobs(self, condition: str, values: Sequence[object]) -> list[Reader]:
         return [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {condition}", values).fetchall()]
@@ -236,6 +261,7 @@ class RollBack:
             "emptied": self._emptied,
             "cancelled": [job.id for job in self.cancelled[:MOST_LISTED_JOBS]],
             "cancelled_count": len(self.cancelled),
+            "restarted": self._restarted(),
             "rewound": list(self._rewinding.rewinds()),
             "surviving_sources": _in_words(self._surviving_sources()),
             "versions_of_others": _in_words(self._beyond.keys() - self._withdrawn),

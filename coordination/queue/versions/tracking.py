@@ -18,7 +18,7 @@ from coordination.queue import origins, specs
 from coordination.queue.commands import AttemptDone, NewJob
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import choosing, descent, gaps, keep_rules, making, series
+from coordination.queue.versions import choosing, descent, gaps, keep_rules, making, series, serving
 from coordination.queue.versions.choosing import Chosen, Gone, Window
 from coordination.queue.versions.series import COMPLETED, UNSUCCESSFUL
 
@@ -69,10 +69,13 @@ class Tracking:
         choosing.protect(self._run, seq, choosing.late_inputs(spec).values(), with_trees=False)
 
     def prepare(self, seq: int, kind: str, now_ms: int, *, with_descent: bool) -> dict[str, Window]:
-        """Chooses the inputs of a job that is about to be claimed, unless an earlier attempt has. Returns its windows
-        by path. Raises Gone or NotDue, and then changes nothing. `with_descent` is `Names.is_upgraded`."""
+        """Chooses the inputs of a job that is about to be claimed, unless an earlier attempt has and it is no service.
+        Returns its windows by path. Raises Gone or NotDue, and then changes nothing. `with_descent` is
+        `Names.is_upgraded`."""
         stored = self._spec(seq)
         spec = specs.parsed(stored)
+        if chooses_again := with_descent and "service" in spec:
+            spec["inputs"] = serving.unchosen_inputs(spec)
         mark = spec.get(MARK)
         changes: dict[str, Any] = {}
         if mark is not None and "after" in mark and "uses" not in mark:
@@ -93,6 +96,8 @@ class Tracking:
             changes["inputs"] = spec["inputs"] | {path: choice.input for path, choice in chosen.items()}
             untrusted = (path for path, choice in chosen.items() if choice.is_untrusted)
             changes[origins.INPUT] = spec.get(origins.INPUT) or next(untrusted, None)
+            if chooses_again:
+                choosing.release(self._run, seq)
             choosing.protect(self._run, seq, (choice.input for choice in chosen.values()), with_trees=True)
         if changes:
             self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))

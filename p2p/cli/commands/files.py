@@ -343,6 +343,7 @@ def _about_roll_back(plan: JsonObject) -> Iterator[str]:
         "restored": ", ".join(plan["restored"]),
         "left without a version": few(plan["emptied"]),
         "cancelled": few(plan["cancelled"]) if plan["cancelled_count"] == len(plan["cancelled"]) else cancelled,
+        "services that restart": few(plan["restarted"]),
         "sources of the withdrawn versions, which stay": ", ".join(plan["surviving_sources"]),
         "descendants that stay, because they belong to others": ", ".join(plan["versions_of_others"]),
         "jobs of others, which keep running but publish nothing": few(plan["jobs_of_others"]),

@@ -321,6 +321,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("working dir", (record.get("working_dir") or "")[:12]),
         ("definition", f"version {record['definition_version']}" if "definition_version" in record else None),
         ("git", provenance.in_words(git) if (git := record.get("git")) else None),
+        ("stands in for", numbered(record.get("stands_in_for") or "")),
         ("rerun of", numbered(record.get("rerun_of") or "")),
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
         ("image", record.get("image")),

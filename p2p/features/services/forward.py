@@ -29,7 +29,7 @@ class ServiceForward:
         self._lock = threading.Lock()
         self._read_at = float("-inf")
         self._target: JobPort | None = None  # while it is ready
-        self._running: tuple[str, int] | None = None  # job and attempt, also while it is not ready
+        self._running: set[tuple[str, int]] = set()  # the job and attempt of each instance, ready or not
         self._problem = ""
         self._open: dict[socket.socket, tuple[JobPort, Callable[[], None]]] = {}  # each with a function that aborts it
 
@@ -76,7 +76,7 @@ class ServiceForward:
             if connections := list(self._open.values()):
                 self._look()
                 for target, abort in connections:
-                    if (target.job, target.attempt) != self._running:
+                    if (target.job, target.attempt) not in self._running:
                         abort()
 
     def _look(self, *, must_exist: bool = False) -> JobPort | None:
@@ -89,15 +89,19 @@ class ServiceForward:
                     if isinstance(error, CommandFailed) and error.status in (404, *NOT_ALLOWED):
                         if must_exist:
                             raise
-                        self._target = self._running = None
+                        self._target, self._running = None, set()
                     self._report(error.sentence)
                 self._read_at = time.monotonic()
             return self._target
 
     def _note(self, record: AnyRecord) -> None:
-        self._running = (record["id"], record["attempt"]) if record["state"] == "running" else None
+        stand_in = record.get("stand_in")
+        running = {(record["id"], record["attempt"])} if record["state"] == "running" else set()
+        self._running = running | ({(stand_in["id"], stand_in["attempt"])} if stand_in else set())
         if record.get("ready") and (worker := record["worker"]) and (port := self._port or record["ready_port"]):
             self._target = JobPort(worker, record["id"], record["attempt"], port)
+        elif stand_in and (port := stand_in["ready_port"]):
+            self._target = JobPort(stand_in["worker"], stand_in["id"], stand_in["attempt"], self._port or port)
         else:
             self._target = None
             self._report(f"the service {record['name']} is not ready: {why_not_ready(record)}", record["state"])

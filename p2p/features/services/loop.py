@@ -1,4 +1,5 @@
-"""Has the nodes probe the running services, and keeps each result in the service's lease. Runs on the leader."""
+"""Has the nodes probe the running services, and keeps each result in the service's lease. Then takes the next step of
+each change to a new model. Runs on the leader."""
 
 from __future__ import annotations
 
@@ -8,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from coordination.jobs.values.services import Readiness
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease
+from coordination.leader.service_updates import ServiceUpdates
 from p2p.loops.base import Loop
 from p2p.system.tasks import cancel_all, run_periodically
 
@@ -23,8 +25,10 @@ class ServiceProbesLoop(Loop):
         super().__init__(NOT_READY_SECONDS)
         self._dispatcher, self._probe = dispatcher, probe
         self._tasks: dict[int, asyncio.Task[None]] = {}  # by the identity of the lease, which the task keeps alive
+        self._updates = ServiceUpdates(dispatcher)
 
     async def clean_up(self) -> None:
+        self._updates = ServiceUpdates(self._dispatcher)
         tasks, self._tasks = self._tasks, {}
         await cancel_all(list(tasks.values()))
 
@@ -36,11 +40,14 @@ class ServiceProbesLoop(Loop):
         await cancel_all([self._tasks.pop(key) for key in self._tasks.keys() - running.keys()])
         for key in running.keys() - self._tasks.keys():
             self._tasks[key] = asyncio.create_task(self._watch(running[key]))
+        if self._dispatcher.leads:
+            await self._updates.turn()
 
     async def _watch(self, lease: Lease) -> None:
-        async def probe() -> float:
-            lease.readiness = await self._probe(lease)
-            self.stats["probes"] += 1
-            return READY_SECONDS if lease.readiness.port else NOT_READY_SECONDS
+        async def probe() -> None:
+            now = self._dispatcher.mono_ms()
+            if lease.readiness_now().port is None or now - lease.probed_at >= READY_SECONDS * 1000:
+                lease.readiness, lease.probed_at = await self._probe(lease), now
+                self.stats["probes"] += 1
 
         await run_periodically(probe, NOT_READY_SECONDS)

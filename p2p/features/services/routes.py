@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from typing import NotRequired
 from urllib.parse import urlencode
 
 import aiohttp
@@ -14,9 +15,11 @@ from yarl import URL
 from coordination.access.callers import CALLER
 from coordination.errors import CoordinationError, Refused
 from coordination.jobs.names import shortened_list
-from coordination.jobs.records import JobRecord
+from coordination.jobs.records import JobRecord, StandIn
 from coordination.jobs.values import services
 from coordination.jobs.values.services import Readiness, ServiceProbe
+from coordination.leader import service_updates
+from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease
 from p2p.api.routes.jobs.ports import local_ports
 from p2p.api.routes.jobs.processes import AttemptLocation, ask_its_node
@@ -39,6 +42,7 @@ MOST_NAMED = 10  # ports
 class _Probed(TypedDict):
     port: int | None
     problem: str | None
+    connections: NotRequired[int]  # a node of 0.6.0 omits it
 
 
 @routes.get("/services/{name}", Policy(VIEWER))
@@ -58,7 +62,18 @@ async def service(request: web.Request) -> Json[JobRecord]:
     record = await node_context.operations.job(id)
     assert "service" in record, "a service is no array"
     record["as_of"] = as_of
+    await _add_stand_in(node_context.dispatcher, record)
     return answer(request, record, as_of=as_of)
+
+
+async def _add_stand_in(dispatcher: Dispatcher, record: JobRecord) -> None:
+    """Also keeps connections from a withdrawn model, without waiting for the leader's next turn."""
+    for instance in await service_updates.instances(dispatcher):
+        if instance.id == record["id"] and instance.withdrawn and record.get("ready"):
+            record |= {"ready": False, "ready_port": None, "why_not_ready": f"{instance.withdrawn} was withdrawn"}
+        if instance.stands_in_for == record["id"] and (lease := service_updates.lease_of(dispatcher, instance)):
+            port = None if instance.withdrawn else lease.readiness_now().port
+            record["stand_in"] = StandIn(id=lease.job, attempt=lease.attempt, worker=lease.worker, ready_port=port)
 
 
 async def probe(node_context: Context, lease: Lease) -> Readiness:
@@ -70,7 +85,7 @@ async def probe(node_context: Context, lease: Lease) -> Readiness:
         query = urlencode({name: value for name, value in lease.probe._asdict().items() if value is not None})
         running = AttemptLocation(lease.job, lease.attempt, lease.worker)
         found = await ask_its_node(node_context, running, "ready", f"?{query}", _Probed)
-        return Readiness(found["port"], found["problem"])
+        return Readiness(found["port"], found["problem"], found.get("connections", 0))
     except (CoordinationError, ProblemError) as error:
         return Readiness(problem=problem_of(error).detail)
 
@@ -88,7 +103,8 @@ async def probe_for_leader(request: web.Request) -> web.Response:
 
 async def probe_here(node_context: Context, job: str, attempt: int, wanted: ServiceProbe) -> Readiness:
     """Probes a local attempt. Raises Refused (503)."""
-    return await readiness(wanted, await local_ports(node_context, job, attempt))
+    found = await readiness(wanted, await local_ports(node_context, job, attempt))
+    return found._replace(connections=sum(link.job == job for link in node_context.port_connections.values()))
 
 
 async def readiness(probe: ServiceProbe, ports: Sequence[Port]) -> Readiness:

@@ -9,6 +9,7 @@ from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE,
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.leader import service_updates
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import LeaseVerdict
 from coordination.leader.monitoring import recurring_facts, recurring_work, stagnation, takeover
@@ -85,6 +86,7 @@ class HealthMonitorLoop(Loop):
         populator = await self._operations.populator(with_targets=False)
         recurring = recurring_work.check(await recurring_facts.gather(self._dispatcher, populator, self._node))
         recurring += stagnation.findings(await self._operations.stagnations())
+        recurring += await service_updates.findings(self._dispatcher)
         name = await self._name_of(stalled[0].lease.job) if stalled else ""
         if self._dispatcher.leads:
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())

@@ -32,6 +32,7 @@ class PortConnection:
     """A connection to a job's port. `received` counts the bytes received for it."""
 
     writer: StreamWriter
+    job: str
     received: int = 0
 
 

@@ -85,9 +85,9 @@ def test_guide_runs_as_written(node: NodeProcess, tmp_path: Path) -> None:
     needs("curl")
     (tmp_path / "served-file").touch()
     with Page("docs/guides/services.md") as page:
-        start, connect, stop, replace = (run(block, tmp_path, P2P_URL=node.url) for block in page.take("bash"))
+        start, connect, newest, stop, replace = (run(block, tmp_path, P2P_URL=node.url) for block in page.take("bash"))
     assert "p2pctl jobs port-forward web" in start and connect.count('href="served-file"') == 2 and "cancelled" in stop
-    assert replace.count("started at") == 3
+    assert "first\n" in newest and replace.count("started at") == 3
     inside("jobs", "port-forward", "web", via=node).refused(REFUSED, "does not run")
 
 
@@ -140,3 +140,44 @@ def test_name_of_another_user_must_be_qualified(node: NodeProcess) -> None:
     assert inside("job", "bob/db", "--json", via=node).json["id"] == ids["bob"]
     assert node.request("GET", "/services/db", headers={"P2P-User": "ann"})[1]["id"] == ids["ann"]
     inside("job", "db", via=node).refused(REFUSED, "other users have ann/db, bob/db")
+
+
+@pytest.mark.parametrize("keeps_files", [False, True])
+def test_no_request_fails_while_the_model_changes(node: NodeProcess, tmp_path: Path, keeps_files: bool) -> None:
+    needs("curl")
+    name, model, project = f"llm-{keeps_files}".lower(), tmp_path / "model", tmp_path / "project"
+    model.mkdir()
+    project.mkdir()
+    (project / "serve.sh").write_text(
+        f"{'mkdir -p state; cat model/weights >> state/served' if keeps_files else ''}\n"
+        f"exec {sys.executable} -m http.server 0 --bind 127.0.0.1"
+    )
+
+    def publish(weights: str) -> None:
+        (model / "weights").write_text(weights)
+        assert inside("files", "put", str(model), name, via=node).code == 0
+
+    def read(path: str) -> str:
+        return urllib.request.urlopen(f"{url}/{path}", timeout=HUNG).read().decode()
+
+    publish("good")
+    job = Client(node.url, working_dir=project).submit(
+        ["sh", "serve.sh"],
+        service=True,
+        name=name,
+        inputs={"model": f"{name}@latest"},
+        outputs=["state"] if keeps_files else [],
+    )
+    with forwarding(node, name) as forward:
+        url = forward.stdout.readline().decode().split()[0]
+        publish("bad")
+        wait_until(lambda: read("model/weights") == "bad" and node.job(job.id)["attempt"] == 2)
+        wait_until(lambda: read("model/weights") and node.job(job.id)["ready"])
+        assert (f"{name}-stand-in" in [row["name"] for row in node.request("GET", "/jobs")[1]["jobs"]]) != keeps_files
+        assert job.id in inside("files", "rollback", f"{name}@1", via=node).out
+        command = ["jobs", "port-forward", name, "--", "curl", "-sSf", "{url}/model/weights"]
+        assert p2pctl(*command, via=node).out == "good"
+        wait_until(lambda: read("model/weights") == "good")
+        if keeps_files:
+            assert read("state/served") == "goodbadgood"
+    job.cancel()

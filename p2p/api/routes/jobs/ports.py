@@ -111,7 +111,7 @@ async def connect(request: web.Request) -> web.StreamResponse:
     if len(connections) >= MOST_CONNECTIONS:
         raise ProblemError(503, f"this node has reached its limit of {MOST_CONNECTIONS} connections to job ports")
     reader, writer = await _open(request)
-    connections[name] = PortConnection(writer)
+    connections[name] = PortConnection(writer, request.match_info["job"])
     try:
         response = web.StreamResponse(headers=_NOT_A_PAGE)
         await response.prepare(request)
@@ -134,6 +134,8 @@ async def check_access(request: web.Request, job_id: str, port: str) -> None:
     job = await find_job(node_context, job_id)
     if job.get("user") == name:
         return
+    if service := job.get("stands_in_for"):
+        job = await find_job(node_context, service)
     if (shared := services.shared_port(job, name)) is None or _is_namesake(node_context, job, name):
         raise not_owner(f"job {job['id']}", job.get("user"), field="id")
     if port != str(shared):

@@ -74,6 +74,8 @@ EVERY_COMMAND = [
     c.SetKeepRules(1, "{}"),
     c.TrimSeries(1, "play", "play size=9"),
     c.ExpireVersions(1),
+    c.StartStandIn(1, "a", "b", "w"),
+    c.RestartService(1, "a", 2, "there is net@2", "w"),
     c.Bind(1, 2, b"{}", ("0" * 64,), "no outputs", cancel=True),
     c.DeleteFiles(1, ("a",), "by hand", logs=True, inputs=True, force=True),
     c.Lay(1, (), (), (), "", "", "", (422, "there is no job 'b'", "jobs[3].depends_on[0]")),
