@@ -16,15 +16,16 @@ if TYPE_CHECKING:
 
 class JobTexts:
     """A text gets the kind's defaults too if it is the kind's, or if the command is. The placeholders of the grid,
-    whose names are `of_grid`, are left to its members."""
+    whose names are `of_grid`, are left to its members, and so is an array's index."""
 
     def __init__(self, spec: JobSpec, kind: Kind, of_grid: Collection[str] = ()) -> None:
         self._kind, self._of_grid = kind, set(of_grid)
+        self._of_members = {*of_grid, "array_index"} if spec.array is not None else self._of_grid
         self._with_defaults = self._texts({**kind.params, **spec.params})
         self._of_job = self._with_defaults if spec.command is None else self._texts(spec.params)
 
     def _texts(self, params: Mapping[str, Any]) -> dict[str, str]:
-        names = (name for name in params if name.isidentifier() and name not in self._of_grid)
+        names = (name for name in params if name.isidentifier() and name not in self._of_members)
         return {name: param_text(params[name]) for name in names}
 
     def env(self, env: Mapping[str, str]) -> dict[str, str]:

@@ -200,7 +200,8 @@ def _unfilled_texts(values: Mapping[str, Any], kind: Kind, carried: Mapping[str,
     """The `env` and `name` with their placeholders, wherever these still give the job's texts. A default of the kind
     may have changed."""
     of_grid = grids.Grid(*map(carried.get, grids.KEYS)).names if "grid" in carried else ()  # type: ignore[arg-type]
-    texts = JobTexts(JobSpec.model_construct(command=values["command"], params=values["params"]), kind, of_grid)
+    spec = JobSpec.model_construct(command=values["command"], params=values["params"], array=values["array"])
+    texts = JobTexts(spec, kind, of_grid)
     given_env, given_name = values[TEXTS].get("env", {}), values[TEXTS].get("name")
     env, name = dict(values["env"]), values["name"]
     with suppress(InvalidInput):

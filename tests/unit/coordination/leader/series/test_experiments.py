@@ -153,6 +153,17 @@ async def test_members_get_their_own_env(fleet, body, run):
         body = spec_of(fleet, made["ids"][0])
 
 
+async def test_index_of_a_member_wins_over_the_default_of_its_kind(fleet):
+    await fleet.define(TRACKED.replace("{run}", "{run}{array_index}").replace("lr: 1", "lr: 1, array_index: 0"))
+    assert (await fleet.submit(kind="tracked"))["env"]["RUN"] == "z0"
+    body = {"kind": "tracked", "array": "1-2"}
+    for run in "zy":
+        made = await fleet.dispatcher.submitter.submit([body], batch=False, key="", digest="")
+        member = fleet.reader.job(f"{made['ids'][0]}.2")
+        assert (member["env"]["RUN"], member["name"]) == (f"{run}2", f"train-{run}2")
+        body = spec_of(fleet, made["ids"][0]) | {"params": {"run": "y"}}
+
+
 async def test_param_chooses_among_the_folders_of_its_kind(fleet):
     assert Kinds.parse(FOLDERS).named_folders.keys() == ROOTS.keys()
     await fleet.define(FOLDERS, **ROOTS)
