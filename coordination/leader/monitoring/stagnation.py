@@ -78,13 +78,14 @@ def _since_recovery(row: Verdicts) -> str:
 
 
 def _cause(row: Verdicts, work: DeclaredWork, kinds: Kinds, ongoing: Sequence[DeclaredWork]) -> str:
-    """Empty for ordinary work. A job that runs by the clock may rightly find that nothing has changed, and a triggered
-    one may often pass on the model that it was given."""
-    if _is_fruitless(row) and REJECTED in row.recent:
-        return f"its last {MOST_JOBS} jobs promoted nothing to {row.name}: {_shortfall(row)} (see job {row.job})"
+    """Empty for ordinary work. A job that the clock or an upload starts may rightly find nothing new, and a
+    triggered one may often pass on the model that it was given."""
     rule = kinds.by_name[row.kind].populate if work.by == "populator" else None
     is_timed = work.by == "schedule" or (rule is not None and rule.pending > 0 and rule.every_seconds > 0)
-    if is_timed and not _feeds_itself(work, ongoing):
+    may_find_nothing = (is_timed or _follows_uploads(work, ongoing)) and not _feeds_itself(work, ongoing)
+    if _is_fruitless(row) and REJECTED in row.recent and not (may_find_nothing and row.gate == HAS_OUTPUTS):
+        return f"its last {MOST_JOBS} jobs promoted nothing to {row.name}: {_shortfall(row)} (see job {row.job})"
+    if may_find_nothing:
         return ""
     if not _is_fruitless(row) and (rule is None or not rule.pending):
         return ""
@@ -110,6 +111,12 @@ def _shortfall(row: Verdicts) -> str:
     if EQUAL in row.recent:
         parts.append(f"{row.recent.count(EQUAL)} passed, but repeated the previous outputs")
     return "; ".join(parts)
+
+
+def _follows_uploads(work: DeclaredWork, ongoing: Sequence[DeclaredWork]) -> bool:
+    """Whether it is triggered, and only by names that no recurring work publishes."""
+    names = _triggers(work)
+    return bool(names) and not any(other.flow.may_publish(name) for other in ongoing for name in names)
 
 
 def _feeds_itself(work: DeclaredWork, ongoing: Sequence[DeclaredWork]) -> bool:

@@ -123,6 +123,34 @@ async def test_work_that_runs_by_the_clock_may_find_that_nothing_has_changed(fle
     assert await alerts(fleet) == {}
 
 
+async def test_schedule_may_keep_finding_nothing_to_publish(fleet):
+    job = "{command: [./fetch], outputs: [data], publish: data, publish_if: has_outputs}"
+    await fleet.define("kinds: {}\nschedules: {fetch: {cron: '0 3 * * *', job: JOB}}".replace("JOB", job))
+    for _ in range(20):
+        fleet.run(await next_run(fleet))
+    assert fleet.reader.streaks.verdicts()
+    assert await alerts(fleet) == {}
+
+
+@pytest.mark.parametrize(
+    ("more", "content", "is_reported"),
+    [
+        ("", "nothing found", False),
+        ("publish_if: has_outputs,", None, False),
+        ("publish_if: {score: 1},", "net", True),
+        ("inputs: {previous: out@latest},", "net", True),
+    ],
+)
+async def test_work_on_uploads_is_reported_only_if_it_should_improve(fleet, more, content, is_reported):
+    kind = "command: [./scan], outputs: [out], publish: out, keep: 1, populate: {after: {uploads: 1}}"
+    fleet.put("uploads", "first")
+    await fleet.define(f"kinds: {{scan: {{{more} {kind}}}}}")
+    for upload in range(21):
+        fleet.put("uploads", upload)
+        fleet.run(await fleet.next("scan"), content, result={"score": 0})
+    assert bool(await alerts(fleet)) == is_reported
+
+
 async def test_gate_is_reported_from_its_twentieth_rejection_until_a_promotion(fleet):
     await fleet.define(PLAY + GATE)
     await judge(fleet, 1, win_rate=0.52)
