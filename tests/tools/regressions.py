@@ -321,6 +321,13 @@ FAULTS: dict[str, Fault] = {
         "text",
         "tests/unit/coordination/leader/series/test_experiments.py::test_only_params_are_replaced_in_env_and_name",
     ),
+    "all members of an array get the kind's default index in env": Fault(
+        "3bf91763",
+        "coordination/jobs/job_texts.py",
+        "name not in self._of_members",
+        "name not in self._of_grid",
+        "tests/unit/coordination/leader/series/test_experiments.py::test_index_of_a_member_wins_over_the_default_of_its_kind",
+    ),
     # Copies and sites
     "a job completes on one copy during an outage": Fault(
         "a2202342",
