@@ -161,7 +161,9 @@ def describe(
     operations = list(declared(routes))
     shapes = _Shapes(operations)
     paths: dict[str, dict[str, Any]] = {}
+    first_modules: dict[str, str] = {}  # by tag, which several modules may share
     for declaration in operations:
+        first_modules.setdefault(declaration.tag, declaration.module)
         paths.setdefault(declaration.path, {})[declaration.method.lower()] = _operation(
             declaration, shapes, secured=secured
         )
@@ -173,10 +175,7 @@ def describe(
             "version": version,
             "description": f"{INFO}\n**Authentication**: {AUTH[secured]}\n",
         },
-        "tags": [
-            {"name": tag, "description": _about(module)}
-            for tag, module in dict.fromkeys((declaration.tag, declaration.module) for declaration in operations)
-        ],
+        "tags": [{"name": tag, "description": _about(module)} for tag, module in first_modules.items()],
         "paths": paths,
         "components": {
             "schemas": shapes.components,

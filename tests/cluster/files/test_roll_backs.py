@@ -90,7 +90,7 @@ def test_roll_back_stops_the_readers_withdraws_the_descendants_and_can_be_undone
     node.wait_for(reader, "running")
     process = psutil.Process(int(wait_until(lambda: ctl("logs", reader).out)))
 
-    plan = f"withdrawn: games@1, net@2\ncancelled: {reader}\n"
+    plan = f"withdrawn: games@1, net@2\nleft without a version: games\ncancelled: {reader}\n"
     said = run("files", "rollback", "net@trusted", "--dry-run")
     assert said == f"dry run; net@1 would be the newest version\n{plan}"
     assert (numbers(node, "net"), node.job(reader)["state"]) == ([2, 1], "running")

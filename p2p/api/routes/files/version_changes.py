@@ -73,7 +73,7 @@ class DroppedFiles(Freed):
     query=(DRY_RUN, ALLOW_EMPTY),
     body=Target,
     headers=(KEY,),
-    example={"version": 3},
+    example={"version": 1},
     path=NAME,
     problems=(404, 409),
 )
