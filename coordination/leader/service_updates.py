@@ -129,7 +129,7 @@ class ServiceUpdates:
         return self._lasts_ms(service, "not ready") >= time_ms
 
     def _finds_no_room(self, instance: ServiceInstance) -> bool:
-        if instance.state != "pending" or instance.failures or instance.seq in self._leader.rounds.endings:
+        if instance.state != "pending" or _has_failed(instance) or instance.seq in self._leader.rounds.endings:
             return False
         return self._lasts_ms(instance, "pending") >= ROOM_MS
 
@@ -199,6 +199,11 @@ def _runs_alone(service: ServiceInstance) -> bool:
     return service.has_state or service.spec.get("fence") == "strict" or service.spec.get("nodes", 1) > 1
 
 
+def _has_failed(instance: ServiceInstance) -> bool:
+    """For one that is queued. `failures` omits a run of a minute, which a stand-in may spend on loading its model."""
+    return bool(instance.failures) or (instance.stands_in_for is not None and instance.exit_code is not None)
+
+
 def _has_fixed_port(service: ServiceInstance, lease: Lease) -> bool:
     """A guess. If it is wrong, the stand-in cannot listen, and its next attempt prefers another node."""
     port = lease.readiness.port or 0
@@ -218,16 +223,23 @@ def _hangs(leader: LeaderCore, stand_in: ServiceInstance) -> bool:
     return _runs_unready_ms(leader, stand_in) >= LONGEST_START_MS
 
 
+def _keeps_failing(leader: LeaderCore, instance: ServiceInstance) -> bool:
+    """A service may never listen, so a long run counts as its recovery. A stand-in must become ready."""
+    if (lease := lease_of(leader, instance)) is not None and lease.readiness.port is not None:
+        return False
+    if instance.stands_in_for:
+        return instance.error is not None or _has_failed(instance)
+    return instance.failures >= FAILURES and _runs_unready_ms(leader, instance) < HEALTHY_MS
+
+
 async def findings(leader: LeaderCore) -> list[Finding]:
     """An alert for each service that does not start with its current model."""
     found = await instances(leader)
     by_id, alerts = {instance.id: instance for instance in found}, {}
     for instance in found:
-        lease = lease_of(leader, instance)
-        has_recovered = (lease is not None and lease.readiness.port) or _runs_unready_ms(leader, instance) >= HEALTHY_MS
         if instance.stands_in_for and _hangs(leader, instance):
             cause = f"it is not ready after {LONGEST_START_MS // 60_000} minutes"
-        elif instance.failures >= (1 if instance.stands_in_for else FAILURES) and not has_recovered:
+        elif _keeps_failing(leader, instance):
             cause = (instance.error or "it exits").partition("\n")[0][:200]
         else:
             continue

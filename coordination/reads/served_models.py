@@ -14,7 +14,8 @@ from coordination.queue.versions import choosing, stale_starts
 from coordination.queue.versions.serving import STANDS_IN_FOR
 
 _WITH_LATE_INPUTS = (
-    "SELECT seq, id, state, attempt, failures, worker, error, spec FROM jobs INDEXED BY jobs_unique "
+    "SELECT seq, id, state, attempt, failures, worker, error, exit_code, spec "
+    "FROM jobs INDEXED BY jobs_unique "
     "WHERE unique_key IS NOT NULL AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
     'AND unique_key >= ?1 AND unique_key < ?1 || char(1114111) AND instr(spec, CAST(\'"choice":"\' AS BLOB)) '
     "AND EXISTS (SELECT 1 FROM meta WHERE key = 'descent')"
@@ -34,7 +35,8 @@ class ServiceInstance(NamedTuple):
     attempt: int
     failures: int  # since it last ran for a minute
     worker: str | None
-    error: str | None
+    error: str | None  # of the newest attempt that failed
+    exit_code: int | None  # only until the next attempt
     spec: StoredSpec
     has_state: bool  # files that a second instance would lack, or write to concurrently
     newer: str  # such as ``policy@3``, if a restart would change a model; otherwise empty
@@ -54,14 +56,14 @@ def instances(run: RunStatement) -> list[ServiceInstance]:
     """None until the queue has the present rules for versions, because a restart would keep its versions."""
     found = []
     rows = run(_WITH_LATE_INPUTS, (services.KEY_PREFIX, services.UNLIMITED)).fetchall()
-    for seq, id, state, attempt, failures, worker, error, stored in rows:
+    for seq, id, state, attempt, failures, worker, error, code, stored in rows:
         spec = specs.parsed(stored)
         has_state = bool(spec.get("output_paths") or is_on_host(spec.get("cwd") or ""))
         has_state = has_state or bool(run(_HAS_SAVED, (seq,)).fetchall())
         newer = ", ".join(filter(None, (_newer(run, given) for given in _chosen(spec))))
         withdrawn = stale_starts.first_dropped(run, _chosen(spec))
         found.append(
-            ServiceInstance(seq, id, state, attempt, failures, worker, error, spec, has_state, newer, withdrawn)
+            ServiceInstance(seq, id, state, attempt, failures, worker, error, code, spec, has_state, newer, withdrawn)
         )
     return found
 

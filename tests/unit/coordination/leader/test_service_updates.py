@@ -14,6 +14,7 @@ from coordination.leader.service_updates import (
     ServiceUpdates,
 )
 from coordination.queue import commands as c
+from coordination.queue.retry import HEALTHY_MS
 from coordination.reads.specs import body_of
 from tests.unit.coordination.leader.series.conftest import root_of
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -232,3 +233,22 @@ async def test_rerun_of_a_service_follows_its_input_too(leader):
     assert body_of(leader.reader.stored.find(job), leader.dispatcher.kinds)["inputs"] == {"model": "net@latest"}
     with pytest.raises(InvalidInput, match="NAME@NUMBER"):
         await leader.post({"service": True, "name": "other", "inputs": {"model": "net@latest=1"}})
+
+
+async def test_model_that_fails_after_a_long_load_counts_as_broken(leader):
+    job = await leader.serve()
+    await leader.put("broken")
+    stand_in = await leader.stand_in()
+    leader.clock.advance(HEALTHY_MS)
+    await leader.exit(stand_in, 1, error="out of memory")
+    for after_ms in (0, ROOM_MS, SHORT_DRAIN_MS):
+        await leader.update(after_ms)
+        assert leader.takes_connections(job)
+    await leader.start(stand_in)
+    leader.probe(stand_in, None)
+    leader.clock.advance(HEALTHY_MS)
+    assert await leader.alerts() == [
+        "the service web does not start with net@2: out of memory; it continues with net@1"
+    ]
+    leader.probe(stand_in)
+    assert not await leader.alerts()
