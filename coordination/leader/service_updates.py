@@ -150,7 +150,8 @@ class ServiceUpdates:
             has_restarted = own is not None and of_service is not None and own.claimed_ms < of_service.claimed_ms
             if has_restarted or not service.newer:
                 return "its service is ready"
-        if stand_in.newer and (stand_in.state == "waiting" or _hangs(self._leader, stand_in)):
+        awaits_retry = stand_in.state in ("waiting", "pending") and _has_failed(stand_in)
+        if stand_in.newer and (awaits_retry or _hangs(self._leader, stand_in)):
             return f"it did not start, and there is {stand_in.newer}"
         if stand_in.newer and self._finds_no_room(service):
             return "its service needs the room"

@@ -252,3 +252,13 @@ async def test_model_that_fails_after_a_long_load_counts_as_broken(leader):
     ]
     leader.probe(stand_in)
     assert not await leader.alerts()
+
+
+async def test_failed_stand_in_without_room_does_not_hold_back_the_next_version(leader):
+    job = await leader.serve(retry_backoff_seconds=0)
+    await leader.put("broken")
+    await leader.exit(await leader.stand_in(), 1)
+    await leader.put("repaired")
+    for after_ms in (0, 0, 0, ROOM_MS, SHORT_DRAIN_MS):
+        await leader.update(after_ms)
+    assert leader.record(job)["state"] == "pending" and not leader.stand_ins()
