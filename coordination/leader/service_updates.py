@@ -133,10 +133,14 @@ class ServiceUpdates:
             return False
         return self._lasts_ms(instance, "pending") >= ROOM_MS
 
+    def _needs_room_of(self, queued: ServiceInstance, other: ServiceInstance) -> bool:
+        """Room on a cordoned node is of no use, because nothing can start there."""
+        return other.worker not in self._leader.rounds.unschedulable and self._finds_no_room(queued)
+
     def _goes_first(self, service: ServiceInstance, stand_in: ServiceInstance | None) -> bool:
         """Whether its stand-in has found no room. That stays true while it finishes its connections."""
         key = (service.id, service.attempt, "goes first")
-        if key not in self._since and (stand_in is None or not self._finds_no_room(stand_in)):
+        if key not in self._since and (stand_in is None or not self._needs_room_of(stand_in, service)):
             return False
         self._lasts_ms(service, "goes first")
         return True
@@ -153,7 +157,7 @@ class ServiceUpdates:
         awaits_retry = stand_in.state in ("waiting", "pending") and _has_failed(stand_in)
         if stand_in.newer and (awaits_retry or _hangs(self._leader, stand_in)):
             return f"it did not start, and there is {stand_in.newer}"
-        if stand_in.newer and self._finds_no_room(service):
+        if stand_in.newer and self._needs_room_of(service, stand_in):
             return "its service needs the room"
         return ""
 

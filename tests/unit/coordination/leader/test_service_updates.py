@@ -262,3 +262,27 @@ async def test_failed_stand_in_without_room_does_not_hold_back_the_next_version(
     for after_ms in (0, 0, 0, ROOM_MS, SHORT_DRAIN_MS):
         await leader.update(after_ms)
     assert leader.record(job)["state"] == "pending" and not leader.stand_ins()
+
+
+async def test_service_on_a_cordoned_node_does_not_stop_to_make_room(leader):
+    job = await leader.serve()
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="a fan")
+    await leader.put("second")
+    for after_ms in (0, 0, ROOM_MS, SHORT_DRAIN_MS):
+        await leader.update(after_ms)
+        assert leader.takes_connections(job)
+    assert leader.model(await leader.stand_in("other")) == 2
+
+
+async def test_stand_in_on_a_cordoned_node_does_not_stop_to_make_room(leader):
+    job = await leader.serve()
+    await leader.put("second")
+    stand_in = await leader.stand_in()
+    leader.probe(stand_in)
+    await leader.drain(job)
+    leader.dispatcher.heartbeats.end_unlisted("w", [])
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="a fan")
+    await leader.put("third")
+    for after_ms in (0, ROOM_MS):
+        await leader.update(after_ms)
+        assert leader.takes_connections(stand_in)
