@@ -135,6 +135,7 @@ class PlacementRounds:
         self.capacities: dict[str, WorkerCapacity] = {}
         self._leaves_ms: dict[str, int] = {}  # monotonic; of the workers that report `leaves_in_ms`
         self.unschedulable: dict[str, str] = {}  # nodes that get nothing new, and why
+        self.stand_ins: frozenset[int] = frozenset()  # by number; they do not wait for a rented machine
         self._parked: dict[str, list[Parked]] = {}
         self._impatient: list[Parked] = []  # claims that return after the next round, even without jobs
         self._heads = LEAST_HEADS

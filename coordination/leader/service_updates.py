@@ -68,6 +68,7 @@ class ServiceUpdates:
         """Raises Refused and OutcomeUnknown."""
         found = await instances(self._leader)
         stand_ins = {instance.stands_in_for: instance for instance in found if instance.stands_in_for}
+        self._leader.rounds.stand_ins = frozenset(instance.seq for instance in stand_ins.values())
         served = [instance for instance in found if not instance.stands_in_for]
         self._seen, self._leaving = set(), set()
         steps = [step for service in served for step in self._steps(service, stand_ins.pop(service.id, None))]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.scheduling.fit import NO_END, Need, without_hints
@@ -21,8 +21,16 @@ class PoolBacklog:
     def __init__(self) -> None:
         self._counts: dict[int, deque[tuple[int, int]]] = {}  # lane -> its recent (time, pending jobs)
 
-    def look(self, planner: Planner, templates: Sequence[NodeCapacity], now_ms: int, soon_ms: int) -> list[Waiting]:
-        """The jobs that fit some pool and will still be pending in `soon_ms`, the most urgent first."""
+    def look(
+        self,
+        planner: Planner,
+        templates: Sequence[NodeCapacity],
+        now_ms: int,
+        soon_ms: int,
+        ignored: Collection[int] = (),
+    ) -> list[Waiting]:
+        """The jobs that fit some pool and will still be pending in `soon_ms`, the most urgent first. `ignored` are
+        the numbers of jobs that do not count."""
         lanes = [lane for lane in planner.lanes.values() if lane.user != POPULATOR and lane.undecided > 0]
         lanes.sort(key=lambda lane: (-lane.heads[0].priority, lane.heads[0].seq))
         before, self._counts = self._counts, {}
@@ -35,7 +43,7 @@ class PoolBacklog:
             if need is None or planner.is_over_quota(lane):
                 continue
             counts = self._counts[lane.number] = before.get(lane.number) or deque()
-            counts.append((now_ms, lane.undecided))
+            counts.append((now_ms, lane.undecided - sum(head.seq in ignored for head in lane.heads[lane.at :])))
             if jobs := allowance.take(lane, _still_pending(counts, soon_ms)):
                 found.append(Waiting(need, jobs, lane.bound_ms, _apart_for(planner, lane, need, now_ms)))
         for lanes in planner.unplaceable:

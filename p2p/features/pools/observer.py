@@ -38,7 +38,7 @@ class PoolObserver:
         start_seconds = min(pool.start_seconds or USUAL_START_SECONDS for pool in pools.values())
         soon_ms = round(min(start_seconds, LONGEST_START_SECONDS) * 1000)
         templates = [template(pool, dispatcher.rounds.trust) for pool in pools.values()]
-        backlog = self._backlog.look(planner, templates, now_ms, soon_ms)
+        backlog = self._backlog.look(planner, templates, now_ms, soon_ms, dispatcher.rounds.stand_ins)
         dispatcher.rounds.wake(everything=True)  # the planner's lanes are updated only in a round
         present = filter(self.is_present, planner.candidates.nodes) if backlog else []
         return backlog, {name: free_soon(planner, name, now_ms, soon_ms) for name in present}

@@ -1,5 +1,7 @@
 """A service changes to the current version of its input, and takes connections meanwhile if it can."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from coordination.errors import InvalidInput
@@ -13,9 +15,12 @@ from coordination.leader.service_updates import (
     SHORT_DRAIN_MS,
     ServiceUpdates,
 )
+from coordination.pools.backlog import PATIENCE_MS
+from coordination.pools.records import MachinePool, OfferedResources
 from coordination.queue import commands as c
 from coordination.queue.retry import HEALTHY_MS
 from coordination.reads.specs import body_of
+from p2p.features.pools.observer import PoolObserver
 from tests.unit.coordination.leader.series.conftest import root_of
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.leader.test_restarts import SERVICE, Restarting
@@ -286,3 +291,18 @@ async def test_stand_in_on_a_cordoned_node_does_not_stop_to_make_room(leader):
     for after_ms in (0, ROOM_MS):
         await leader.update(after_ms)
         assert leader.takes_connections(stand_in)
+
+
+@pytest.mark.parametrize("others", [0, 2])
+async def test_pool_rents_no_machine_for_a_stand_in(leader, others):
+    await leader.serve(8000, requires={"cpus": 8})
+    await leader.put("second")
+    for _ in range(others):
+        await leader.post({"requires": {"cpus": 16}})
+    observer = PoolObserver(leader.dispatcher, Mock())
+    pools = {"p": MachinePool(name="p", provider="command", resources=OfferedResources(cpus=16), max_nodes=9)}
+    for after_ms in (0, 0, PATIENCE_MS):
+        await leader.update(after_ms)
+        assert await leader.claim("w") == []
+        backlog, _ = observer.demand(pools)
+    assert leader.stand_ins() and sum(waiting.jobs for waiting in backlog) == others
