@@ -68,6 +68,7 @@ class ServiceUpdates:
         """Raises Refused and OutcomeUnknown."""
         found = await instances(self._leader)
         stand_ins = {instance.stands_in_for: instance for instance in found if instance.stands_in_for}
+        self._leader.rounds.stand_ins = frozenset(instance.seq for instance in stand_ins.values())
         served = [instance for instance in found if not instance.stands_in_for]
         self._seen, self._leaving = set(), set()
         steps = [step for service in served for step in self._steps(service, stand_ins.pop(service.id, None))]
@@ -129,14 +130,18 @@ class ServiceUpdates:
         return self._lasts_ms(service, "not ready") >= time_ms
 
     def _finds_no_room(self, instance: ServiceInstance) -> bool:
-        if instance.state != "pending" or instance.failures or instance.seq in self._leader.rounds.endings:
+        if instance.state != "pending" or _has_failed(instance) or instance.seq in self._leader.rounds.endings:
             return False
         return self._lasts_ms(instance, "pending") >= ROOM_MS
+
+    def _needs_room_of(self, queued: ServiceInstance, other: ServiceInstance) -> bool:
+        """Room on a cordoned node is of no use, because nothing can start there."""
+        return other.worker not in self._leader.rounds.unschedulable and self._finds_no_room(queued)
 
     def _goes_first(self, service: ServiceInstance, stand_in: ServiceInstance | None) -> bool:
         """Whether its stand-in has found no room. That stays true while it finishes its connections."""
         key = (service.id, service.attempt, "goes first")
-        if key not in self._since and (stand_in is None or not self._finds_no_room(stand_in)):
+        if key not in self._since and (stand_in is None or not self._needs_room_of(stand_in, service)):
             return False
         self._lasts_ms(service, "goes first")
         return True
@@ -150,9 +155,10 @@ class ServiceUpdates:
             has_restarted = own is not None and of_service is not None and own.claimed_ms < of_service.claimed_ms
             if has_restarted or not service.newer:
                 return "its service is ready"
-        if stand_in.newer and (stand_in.state == "waiting" or _hangs(self._leader, stand_in)):
+        awaits_retry = stand_in.state in ("waiting", "pending") and _has_failed(stand_in)
+        if stand_in.newer and (awaits_retry or _hangs(self._leader, stand_in)):
             return f"it did not start, and there is {stand_in.newer}"
-        if stand_in.newer and self._finds_no_room(service):
+        if stand_in.newer and self._needs_room_of(service, stand_in):
             return "its service needs the room"
         return ""
 
@@ -199,6 +205,11 @@ def _runs_alone(service: ServiceInstance) -> bool:
     return service.has_state or service.spec.get("fence") == "strict" or service.spec.get("nodes", 1) > 1
 
 
+def _has_failed(instance: ServiceInstance) -> bool:
+    """For one that is queued. `failures` omits a run of a minute, which a stand-in may spend on loading its model."""
+    return bool(instance.failures) or (instance.stands_in_for is not None and instance.exit_code is not None)
+
+
 def _has_fixed_port(service: ServiceInstance, lease: Lease) -> bool:
     """A guess. If it is wrong, the stand-in cannot listen, and its next attempt prefers another node."""
     port = lease.readiness.port or 0
@@ -218,16 +229,23 @@ def _hangs(leader: LeaderCore, stand_in: ServiceInstance) -> bool:
     return _runs_unready_ms(leader, stand_in) >= LONGEST_START_MS
 
 
+def _keeps_failing(leader: LeaderCore, instance: ServiceInstance) -> bool:
+    """A service may never listen, so a long run counts as its recovery. A stand-in must become ready."""
+    if (lease := lease_of(leader, instance)) is not None and lease.readiness.port is not None:
+        return False
+    if instance.stands_in_for:
+        return instance.error is not None or _has_failed(instance)
+    return instance.failures >= FAILURES and _runs_unready_ms(leader, instance) < HEALTHY_MS
+
+
 async def findings(leader: LeaderCore) -> list[Finding]:
     """An alert for each service that does not start with its current model."""
     found = await instances(leader)
     by_id, alerts = {instance.id: instance for instance in found}, {}
     for instance in found:
-        lease = lease_of(leader, instance)
-        has_recovered = (lease is not None and lease.readiness.port) or _runs_unready_ms(leader, instance) >= HEALTHY_MS
         if instance.stands_in_for and _hangs(leader, instance):
             cause = f"it is not ready after {LONGEST_START_MS // 60_000} minutes"
-        elif instance.failures >= (1 if instance.stands_in_for else FAILURES) and not has_recovered:
+        elif _keeps_failing(leader, instance):
             cause = (instance.error or "it exits").partition("\n")[0][:200]
         else:
             continue

@@ -1,5 +1,7 @@
 """A service changes to the current version of its input, and takes connections meanwhile if it can."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from coordination.errors import InvalidInput
@@ -13,8 +15,12 @@ from coordination.leader.service_updates import (
     SHORT_DRAIN_MS,
     ServiceUpdates,
 )
+from coordination.pools.backlog import PATIENCE_MS
+from coordination.pools.records import MachinePool, OfferedResources
 from coordination.queue import commands as c
+from coordination.queue.retry import HEALTHY_MS
 from coordination.reads.specs import body_of
+from p2p.features.pools.observer import PoolObserver
 from tests.unit.coordination.leader.series.conftest import root_of
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.leader.test_restarts import SERVICE, Restarting
@@ -232,3 +238,71 @@ async def test_rerun_of_a_service_follows_its_input_too(leader):
     assert body_of(leader.reader.stored.find(job), leader.dispatcher.kinds)["inputs"] == {"model": "net@latest"}
     with pytest.raises(InvalidInput, match="NAME@NUMBER"):
         await leader.post({"service": True, "name": "other", "inputs": {"model": "net@latest=1"}})
+
+
+async def test_model_that_fails_after_a_long_load_counts_as_broken(leader):
+    job = await leader.serve()
+    await leader.put("broken")
+    stand_in = await leader.stand_in()
+    leader.clock.advance(HEALTHY_MS)
+    await leader.exit(stand_in, 1, error="out of memory")
+    for after_ms in (0, ROOM_MS, SHORT_DRAIN_MS):
+        await leader.update(after_ms)
+        assert leader.takes_connections(job)
+    await leader.start(stand_in)
+    leader.probe(stand_in, None)
+    leader.clock.advance(HEALTHY_MS)
+    assert await leader.alerts() == [
+        "the service web does not start with net@2: out of memory; it continues with net@1"
+    ]
+    leader.probe(stand_in)
+    assert not await leader.alerts()
+
+
+async def test_failed_stand_in_without_room_does_not_hold_back_the_next_version(leader):
+    job = await leader.serve(retry_backoff_seconds=0)
+    await leader.put("broken")
+    await leader.exit(await leader.stand_in(), 1)
+    await leader.put("repaired")
+    for after_ms in (0, 0, 0, ROOM_MS, SHORT_DRAIN_MS):
+        await leader.update(after_ms)
+    assert leader.record(job)["state"] == "pending" and not leader.stand_ins()
+
+
+async def test_service_on_a_cordoned_node_does_not_stop_to_make_room(leader):
+    job = await leader.serve()
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="a fan")
+    await leader.put("second")
+    for after_ms in (0, 0, ROOM_MS, SHORT_DRAIN_MS):
+        await leader.update(after_ms)
+        assert leader.takes_connections(job)
+    assert leader.model(await leader.stand_in("other")) == 2
+
+
+async def test_stand_in_on_a_cordoned_node_does_not_stop_to_make_room(leader):
+    job = await leader.serve()
+    await leader.put("second")
+    stand_in = await leader.stand_in()
+    leader.probe(stand_in)
+    await leader.drain(job)
+    leader.dispatcher.heartbeats.end_unlisted("w", [])
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="a fan")
+    await leader.put("third")
+    for after_ms in (0, ROOM_MS):
+        await leader.update(after_ms)
+        assert leader.takes_connections(stand_in)
+
+
+@pytest.mark.parametrize("others", [0, 2])
+async def test_pool_rents_no_machine_for_a_stand_in(leader, others):
+    await leader.serve(8000, requires={"cpus": 8})
+    await leader.put("second")
+    for _ in range(others):
+        await leader.post({"requires": {"cpus": 16}})
+    observer = PoolObserver(leader.dispatcher, Mock())
+    pools = {"p": MachinePool(name="p", provider="command", resources=OfferedResources(cpus=16), max_nodes=9)}
+    for after_ms in (0, 0, PATIENCE_MS):
+        await leader.update(after_ms)
+        assert await leader.claim("w") == []
+        backlog, _ = observer.demand(pools)
+    assert leader.stand_ins() and sum(waiting.jobs for waiting in backlog) == others
