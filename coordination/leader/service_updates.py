@@ -7,6 +7,9 @@ works is stopped only for one that is ready, unless the two cannot run together.
 2. When that is ready, it gets the new connections. The service finishes those that it has, and restarts.
 3. When the service is ready again, the stand-in finishes its connections, and is cancelled.
 
+Letting the stand-in succeed the service would load each model only once. But the id that users cancel, wait for and
+take files from would then change with every version.
+
 Each turn derives the next step from the queue and the leases, so a new leader continues where the last one stopped.
 What this class remembers only chooses the moment.
 """

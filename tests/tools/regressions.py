@@ -2701,6 +2701,13 @@ FAULTS: dict[str, Fault] = {
         "if cut := None:",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_readers_are_cancelled_and_publish_nothing_if_they_are_retried",
     ),
+    "a service keeps serving a withdrawn model": Fault(
+        "8119ca6d4",
+        "coordination/queue/versions/tracking.py",
+        'with_descent and "service" in spec:',
+        "False:",
+        "tests/unit/coordination/leader/test_service_updates.py::test_withdrawn_model_gets_no_connections_and_its_service_restarts",
+    ),
     "a member's roll-back withdraws the versions of others": Fault(
         "d39459778",
         "coordination/queue/versions/rolling_back.py",
