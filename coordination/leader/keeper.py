@@ -10,7 +10,6 @@ Nothing is deleted while a voter runs 0.6.0, whose rules would ignore the holds.
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import NamedTuple
 
@@ -20,6 +19,7 @@ from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.leader import wanted_rules
 from coordination.leader.core import LeaderCore
+from coordination.leader.loop_lock import LoopLock
 from coordination.leader.submitting.definition_in_force import Definitions
 from coordination.leader.submitting.validator import Validator
 from coordination.queue import commands as c
@@ -68,7 +68,7 @@ class SeriesKeeper:
     def __init__(self, leader: LeaderCore, definitions: Definitions, validator: Validator) -> None:
         self._leader, self._definitions, self._validator = leader, definitions, validator
         self._ran_at: int | None = None  # monotonic ms
-        self._settling = asyncio.Lock()
+        self._settling = LoopLock()
         self._wanted: tuple[Kinds | None, KeepRules] = (None, keep_rules.NONE)  # of the definition in force
         self._held_back: _Decision | None = None  # the last one, if it has left out a change of that definition
         self.held: list[HeldSeries] = []

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 
 from coordination.jobs import definition_digests
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import name_of
 from coordination.leader.core import LeaderCore
+from coordination.leader.loop_lock import LoopLock
 from coordination.queue import commands as c
 from coordination.queue.tables.streaks import KIND, LOOP
 from coordination.reads.reader import QueueReader
@@ -24,7 +24,7 @@ class WatchedWork:
         self._leader = leader
         self._declared: Kinds | None = None
         self._were_upgraded = False  # the voters, at that declaration
-        self._declaring = asyncio.Lock()
+        self._declaring = LoopLock()
 
     async def declare(self) -> None:
         """Journals the definition's digests if they have changed. Raises Refused and OutcomeUnknown."""

@@ -1,5 +1,8 @@
 """What a kind's `keep` deletes, and what it never does."""
 
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from coordination.leader.files.holders import FilesReport
@@ -7,6 +10,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables import file_times
 from coordination.queue.tables.kept_jobs import PIN
 from p2p.loops.queue_populator import QueuePopulatorLoop
+from tests.support.patience import HUNG
 from tests.unit.coordination.leader.series.conftest import INFERENCE, root_of
 
 PLAY = "  play: {command: [./play], publish: uploads, keep: 2, populate: {pending: 1}}\n"
@@ -193,3 +197,11 @@ async def test_schedule_of_a_user_is_not_covered_if_it_has_its_own_program(fleet
         fleet.run(await fleet.next("play"), minute)
     await fleet.populate()
     assert fleet.versions("own") == [1, 2, 3]
+
+
+async def test_call_that_blocks_the_event_loop_does_not_wait_for_a_task_of_that_loop(fleet):
+    await fleet.elect("kinds: {play: {command: [./play], populate: {pending: 2}}}")
+    dispatcher = fleet.dispatcher
+    async with dispatcher.keeper._settling, dispatcher.watched_work._declaring:
+        with ThreadPoolExecutor() as elsewhere:
+            assert elsewhere.submit(asyncio.run, asyncio.wait_for(fleet.populator.populate(), HUNG)).result() == 2
