@@ -167,8 +167,16 @@ class RollBack:
             ((ranges,),) = self._run("SELECT reopened FROM cuts WHERE n = ?", (opened.n,)).fetchall()
             cuts = (Cut(0, *range_of_name) for range_of_name in json.loads(ranges))
             for cut in cuts:
-                if not (cut.takes(self._target.highest) or self._refusal(cut.name) or self._may_be_mixed(cut, opened)):
+                if not (
+                    self._may_be_ancestor(cut, opened) or self._refusal(cut.name) or self._may_be_mixed(cut, opened)
+                ):
                     yield cut
+
+    def _may_be_ancestor(self, line: Cut, restoration: Cut) -> bool:
+        """Whether the target may descend from a restored line. If the line was cut only after the target had been
+        withdrawn, the target's highest ancestor may hide it."""
+        earlier = (cut for cut in self._opened if cut.n < restoration.n and cut.name == line.name)
+        return line.takes(self._target.highest) or any(cut.last == line.highest for cut in earlier)
 
     def _may_be_mixed(self, line: Cut, restoration: Cut) -> bool:
         """Whether a surviving version or job may have read a restored line together with later versions of its name.

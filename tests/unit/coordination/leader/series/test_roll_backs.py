@@ -371,3 +371,11 @@ async def test_versions_of_the_previous_release_get_their_ancestors_and_holds(fl
     assert (plan["withdrawn"], plan["cancelled"]) == (["best@1", "games@1", "net@2"], [running])
     fleet.put("net", "third", "fourth", keep=1)  # the present rules stay, although this entry lacks their flag
     assert fleet.versions("net") == [1, 4]
+
+
+async def test_restoring_a_version_restores_an_ancestor_that_was_withdrawn_after_it(fleet):
+    fleet.put("net", "first", "second")
+    await make(fleet, "net", "net@latest")
+    for version in (2, 1, 2, 1, 3):
+        fleet.roll_back("net", version)
+    assert fleet.versions("net") == [1, 2, 3]
