@@ -484,11 +484,13 @@ class Kinds:
         filled = {key for key, value in params.items() if value != f"{{{key}}}"}.union(of_grid)
         if spec.array is not None:
             filled.add("array_index")
+        if not filled:
+            return []
         return [
             f"{field}: ${{{key}}} becomes a $ and the value of the param {key}; "
             f"write {{{key}}} for the param, or ${key} for the shell's variable"
             for field, texts in (("command", command or ()), ("env", (kind.env | spec.env).values()))
-            for key in (sorted(filled & _shell_variables(texts)) if filled else ())
+            for key in sorted(filled & _shell_variables(texts))
         ]
 
     def filled(self, words: list[str], spec: JobSpec, name: str) -> list[str]:

@@ -150,7 +150,9 @@ class SeriesKeeper:
             return
         self._ran_at = now
         deletions, self.held = await leader.ask(partial(_plan, await self.settle(), kinds, leader.now_ms()))
-        for command in deletions[:MOST_SERIES] if leader.voters().are_upgraded else ():
+        if not leader.voters().are_upgraded:
+            return
+        for command in deletions[:MOST_SERIES]:
             for _ in range(MOST_ENTRIES):
                 async with leader.forgetting:
                     # A new definition may have a larger `keep`, or another reader.

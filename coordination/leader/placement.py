@@ -56,7 +56,7 @@ class Placement:
         self._ahead: SeenLanes | None = None  # what the apply thread saw after its newest entries
         self.claims = {"jobs": 0, "nothing": 0}  # claim responses since the start, with and without jobs
         self.jobs_handed_out = 0
-        self.forecaster: Forecaster | None = None  # set by a populator that runs by itself
+        self.forecaster: Forecaster | None = None  # set by a populator that runs automatically
 
     def new_rounds(self) -> PlacementRounds:
         """The placement state for a new term, with no nodes, running attempts or past usage."""

@@ -87,17 +87,18 @@ class ServiceUpdates:
         if self._is_ready(service):
             self._has_listened.add(service.id)
         has_started = self._has_started(service)
+        may_add = stand_in is None
         if stand_in is not None and (why := self._why_spare(stand_in, service)):
             if self._is_drained(stand_in, is_urgent=bool(stand_in.withdrawn)):
                 yield self._cancel(stand_in, why)
-            stand_in, may_add = None, False
-        else:
-            may_add = stand_in is None
+            stand_in = None
         is_queued = service.state == "pending" or (service.state == "waiting" and not service.failures)
         if is_queued or not (service.newer or service.withdrawn):
             return  # a queued one chooses its versions when it starts
-        if service.withdrawn or not self._is_ready(service):
-            if service.withdrawn or has_started:
+        if service.withdrawn:
+            yield from self._restart(service, stand_in)
+        elif not self._is_ready(service):
+            if has_started:
                 yield from self._restart(service, stand_in)
         elif stand_in is not None and self._is_ready(stand_in):
             yield from self._restart(service, stand_in)

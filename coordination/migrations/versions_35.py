@@ -197,7 +197,7 @@ _OLD_VERSIONS = (
 
 
 def put(run: RunStatement, files: FileTable, command: c.PutFiles, now_ms: int) -> PutAnswer | Refused:
-    """Content that equalled the newest version replaced that version's tags, whoever had made it."""
+    """Content that equalled the newest version replaced that version's tags, whichever job or user had made it."""
     name, newest = command.name, files.newest(command.name)
     if newest.version and (refused := files.refusal(name, command.user, only_own=command.only_own)):
         return refused

@@ -58,7 +58,7 @@ class Single(NamedTuple):
         return f"there are no files {text!r}"
 
     def among(self, newest_first: Iterable[Listed]) -> Listed:
-        """Release 0.6.0 responds with 404 to a `path` without a number, but lists all versions of a name at once. This
+        """Release 0.6.0 responds with 404 to a `path` without a number, but lists a name's versions in one page. This
         finds the version in such a list. Raises LookupError with a message for the user."""
         for listed in newest_first:
             if self.version in (0, listed["version"]) and (not self.tag or self.tag in listed["tags"]):

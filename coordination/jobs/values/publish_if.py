@@ -54,7 +54,9 @@ def normalized(value: Any) -> Any:
 
 def check_directions(condition: str | Mapping[str, Bounds | float] | None) -> None:
     """For a `normalized` value. Raises ValueError for a plain number on a name that is usually minimized."""
-    for name, bound in condition.items() if isinstance(condition, Mapping) else ():
+    if not isinstance(condition, Mapping):
+        return
+    for name, bound in condition.items():
         if not isinstance(bound, Mapping):
             raise ValueError(
                 f"a plain number is a minimum, but a lower {name} is usually better: write {name}: {{max: {bound!r}}} "

@@ -10,7 +10,7 @@ All of a loop's state is in the queue, so any leader can continue it:
     Did that job start from the newest state?
     no:   start the next iteration, unless `until` is reached
     yes:  wait for it -> completed: store its outputs as the next version, and decide again
-                      -> called off, as by a roll-back: start again at once
+                      -> called off, as by a roll-back: start again immediately
                       -> failed, cancelled: repeat the iteration when `repeat_in` says so
 
 If a leader dies between two steps, the next one sees what was done. If a user drops or replaces the state, the newest

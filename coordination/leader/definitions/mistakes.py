@@ -184,8 +184,10 @@ def _shared_models(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
     windows = {reading.name for reading in readings if choices.is_window(reading.form)}
     models = {reading.name for reading in readings if reading.follows and not reading.is_tag} - windows
     for name, kind in kinds.by_name.items():
+        if kind.populate is None or not kind.publish:
+            continue
         by_name: defaultdict[str, list[tuple[dict[str, Any], Flow]]] = defaultdict(list)
-        for params in kind.combinations() if kind.populate is not None and kind.publish else ():
+        for params in kind.combinations():
             flow = flow_of_series(name, kind, params)
             by_name[flow.publishes].append((params, flow))
         for published, variants in by_name.items():

@@ -4,7 +4,7 @@ The record is the highest version of each name among the ancestors. It is inheri
 between the components of a job, so it stays complete when `keep` deletes the versions in between. One number is
 enough, because a roll-back withdraws all versions of its name after some point.
 
-Such a point is a *cut*. A roll-back moves the versions beyond its cut away at once. Jobs are checked only when they
+Such a point is a *cut*. A roll-back immediately withdraws the versions beyond it. Jobs are checked only when they
 publish, because a finished job may be retried or be the source of a later one: a job is *beyond* a cut that was made
 after it got its files, if it descends from a later version of that name.
 """

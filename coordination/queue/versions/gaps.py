@@ -2,7 +2,7 @@
 
 A reader of ``@new`` holds its unused versions only while it is in the definition, and a period such as ``@last30d``
 holds none. Such a job still runs, because waiting would bring nothing back. It gets a warning, and the table
-``missed_versions`` raises an alert about recurring work, whose warnings nobody reads.
+``missed_versions`` raises an alert about recurring work, whose warnings no operator reads.
 """
 
 from __future__ import annotations

@@ -156,7 +156,7 @@ def names_of(run: RunStatement, keys: Iterable[str]) -> list[str]:
 
 
 def _is_of(keys: Sequence[str]) -> tuple[str, dict[str, str]]:
-    """A condition on ``lineage``, with its parameters. For a single key, SQLite reads the index in its order."""
+    """A condition on ``lineage``, with its parameters. For a single key, SQLite reads the index without sorting."""
     values = {f"key{n}": key for n, key in enumerate(keys)}
     return f"series IN ({', '.join(f':{name}' for name in values)})", values
 

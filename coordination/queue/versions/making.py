@@ -136,7 +136,7 @@ def _brings_nothing_new(run: RunStatement, maker: Maker, newest: Version) -> boo
 
 
 def _replaces_old_version(run: RunStatement, offer: Offer) -> bool:
-    """Whether a `keep` will delete a version for this one, so that work goes on at the cluster's limit."""
+    """Whether a `keep` will delete a version for this one, so that work continues at the cluster's limit."""
     if offer.keep:
         return keeping.edge_of_name(run, offer.name, offer.keep - 1) > 0
     if offer.maker is None or (mark := place_of(offer.maker.spec)) is None:
