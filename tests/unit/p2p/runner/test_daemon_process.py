@@ -8,6 +8,7 @@ import signal
 import stat
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -68,7 +69,10 @@ async def test_runner_holds_no_descriptor_of_the_orchestrator(node, tmp_path):
         await node.client.connect()
     finally:
         os.close(held)
-    targets = [str(entry.readlink()) for entry in Path(f"/proc/{node.client.runner_pid}/fd").iterdir()]
+    targets = []
+    for entry in Path(f"/proc/{node.client.runner_pid}/fd").iterdir():
+        with suppress(FileNotFoundError):  # the runner has closed it since the listing
+            targets.append(str(entry.readlink()))
     assert not [t for t in targets if t == str(tmp_path / "lock")]
     inside = [t for t in targets if t.startswith("/") and not t.startswith("/dev/")]
     assert all(t.startswith(str(node.directory)) for t in inside), inside
