@@ -175,7 +175,11 @@ FOLLOWED_REPLACED = _kind(
 FOLLOWED_NOT_KEPT = _kind(
     "followed_not_kept", FILES_NOT_KEPT.prefix, "Some files in the followed folder `path` are not kept.", _FILES
 )
-NOT_PUBLISHED = _kind("not_published", "", "The job has not published `name`. `reason`: publish_if, stale or dropped.")
+NOT_PUBLISHED = _kind(
+    "not_published",
+    "",
+    "The job has not published `name`. `reason`: publish_if, stale or dropped, and for a service paused or save.",
+)
 STALE_PUBLICATION = _kind("stale_publication", "", "The job has published `name`, although what it read is outdated.")
 VERSIONS_MISSED = _kind("versions_missed", "", "`keep` has deleted versions of `name` that belong in the job's window.")
 MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than are listed.")

@@ -50,6 +50,7 @@ from coordination.jobs.records import (
 )
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
+from coordination.jobs.values import services
 from coordination.leader import stop_signals
 from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.auto_submit.schedules import Scheduler
@@ -539,7 +540,11 @@ class Operations:
             port, problem, _ = (
                 lease.readiness_now() if lease is not None and state == "running" else (None, f"it is {state}", 0)
             )
-            record |= {"ready": port is not None, "ready_port": port, "why_not_ready": problem}
+            is_worker = problem == services.NO_PORT and (
+                record["publish"] or record["follow"] or record.get("recurring")
+            )
+            problem = None if is_worker and not (lease and lease.has_listened) else problem
+            record |= {"ready": problem is None, "ready_port": port, "why_not_ready": problem}
         return record
 
     # -- changes -------------------------------------------------------------------------------------------------------

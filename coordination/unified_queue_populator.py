@@ -29,6 +29,7 @@ from coordination.leader.auto_submit.population import KindCounts, PopulatorTarg
 from coordination.leader.auto_submit.standing import SubmissionState
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.ended_services import ExitingServices
 from coordination.leader.monitoring import failing_work, stagnation
 from coordination.leader.monitoring.flow_states import PopulatorView
 from coordination.queue.commands import NewJob
@@ -247,7 +248,8 @@ class Populator:
         now = dispatcher.now_ms()
         changes = (self._changed_ms, applied.at_ms if applied else 0)
         changed_ms = max((at_ms for at_ms in changes if at_ms <= now), default=0)  # the clock may have gone back
-        standing = SubmissionState(dispatcher.kinds, now, changed_ms, dispatcher.keeper.held)
+        exits, room = ExitingServices.of(dispatcher), dispatcher.rounds.room.reasons
+        standing = SubmissionState(dispatcher.kinds, now, changed_ms, dispatcher.keeper.held, exits, room)
         counts = await dispatcher.ask(standing.read)
         return {
             kind: replace(found, since_added=self._since_added(kind, found.since_added))

@@ -93,6 +93,7 @@ class AnyRecord(_Sources, total=False):
     ready_port: int | None
     why_not_ready: str | None
     stand_in: StandIn
+    replicas: list[StandIn]
     members: list[Member]
     components: list[ComponentRow]
     stopping_on: list[str]
@@ -129,6 +130,7 @@ class AnyRecord(_Sources, total=False):
     project: str | None
     git: GitState | None
     rerun_of: str | None
+    follow: dict[str, str]
     publish: str | None
     publish_if: str | dict[str, dict[str, float]] | None
     output_paths: list[str]

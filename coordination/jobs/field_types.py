@@ -212,7 +212,7 @@ def _input_place(path: str, info: ValidationInfo) -> str:
 
 
 def _output_path(path: str, info: ValidationInfo) -> str:
-    return output_paths.normalize(path, in_container=_is_in_container(info))
+    return output_paths.normalize(path, in_container=_is_in_container(info), may_be_pattern=True)
 
 
 def _is_in_container(info: ValidationInfo) -> bool:

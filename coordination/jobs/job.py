@@ -21,7 +21,16 @@ from coordination.jobs.experiments.objective import check_direction
 from coordination.jobs.grids import Grid
 from coordination.jobs.job_fields import DeclaredFields
 from coordination.jobs.limits import ENV_NAME, INPUT_MODE, RESERVED_ENV
-from coordination.jobs.values import choices, environment_files, images, output_paths, publish_if, services
+from coordination.jobs.values import (
+    choices,
+    environment_files,
+    images,
+    kept_paths,
+    name_params,
+    output_paths,
+    publish_if,
+    services,
+)
 from coordination.jobs.values.image_paths import PLAIN
 from coordination.jobs.values.sources import is_in_place
 
@@ -32,6 +41,8 @@ class JobSpec(DeclaredFields, defer_build=False):
     @model_validator(mode="after")
     def _check_rules(self) -> JobSpec:
         _check_pipeline(self)
+        _check_follow(self)
+        _check_patterns(self)
         _check_cache(self)
         _check_grid(self)
         _check_variables(self)
@@ -81,6 +92,37 @@ def _check_pipeline(job: JobSpec) -> None:
             f"publish: {what} has several sets of outputs; publish them from a following job: "
             f"--from JOB:in{best} --publish {job.publish} -- sh -c 'cp -R in/. \"$P2P_OUTPUT_DIR\"'"
         )
+
+
+def _check_follow(job: JobSpec) -> None:
+    if not job.follow:
+        return
+    _reject_for(job, "a job with `follow`", cache=(job.cache, "its inputs change while it runs"))
+    for path, text in job.follow.items():
+        try:
+            choices.check_followed(name_params.PLACEHOLDER.sub("1", text))
+        except ValueError as error:
+            raise ValueError(f"follow: {error}") from None
+        others = job.input_paths
+        others.remove(path)
+        for other in others:
+            if output_paths.contains(path, other) or output_paths.contains(other, path):
+                raise ValueError(f"follow: {path[:80]!r} overlaps {other[:80]!r}, which gets files too")
+
+
+def _check_patterns(job: JobSpec) -> None:
+    if job.service and job.publish is not None:
+        if not job.outputs or not {output_paths.WHOLE_DIRECTORY, kept_paths.NONE}.isdisjoint(job.outputs):
+            raise ValueError("outputs: a service publishes each path that matches one; give them, such as 'batches/*'")
+        if output_paths.is_on_host(job.own_cwd or ""):
+            problem = "a service that publishes needs a directory of its own, which a roll-back can take from it"
+            raise ValueError(f"cwd: {problem}; upload a working directory (--working-dir)")
+        return
+    for path in job.outputs:
+        try:
+            output_paths.check_plain(path)
+        except ValueError as error:
+            raise ValueError(f"outputs: {error}") from None
 
 
 def _check_cache(job: JobSpec) -> None:
@@ -194,8 +236,8 @@ def _check_service(job: JobSpec) -> None:
         return
     if job.name is None:
         raise ValueError("name: a service needs a name (--name), by which it is reached")
-    if not services.NAME.fullmatch(job.name):
-        raise ValueError("name: a service's name starts with a letter, and has at most 63 letters, digits, - and _")
+    if not services.NAME.fullmatch(name_params.PLACEHOLDER.sub("x", job.name)):
+        raise ValueError(f"name: {services.NAME_RULE}")
     if job.share and job.port is None:
         raise ValueError("share: a shared service needs a port (--port), which is the only one that others can reach")
     for text in job.inputs.values():
@@ -206,12 +248,12 @@ def _check_service(job: JobSpec) -> None:
         job,
         "a service",
         interactive=(job.interactive, "an interactive job is never restarted"),
-        array=(job.array, "it has no replicas; submit several services with different names"),
-        grid=(job.grid, "it has no replicas; submit several services with different names"),
+        array=(job.array, "only a kind with `populate.pending` gives it replicas"),
+        grid=(job.grid, "only a kind with `populate.pending` gives it replicas"),
         max_attempts=(job.max_attempts, "it is restarted indefinitely, except after no_retry_exit_codes"),
         unique_key=(job.unique_key, "its name is unique already"),
         cache=(job.cache, "it never completes"),
-        publish=(job.publish, "it never completes"),
+        publish_if=(job.publish_if, "it has no final result to judge; let a triggered kind judge its versions"),
     )
 
 

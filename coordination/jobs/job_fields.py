@@ -461,6 +461,16 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_kind=InKind.PROGRAM,
         is_sealed=True,
     )
+    follow: dict[InputPlace, InputName] = job_field(
+        "windows such as `name@last2` or `name@last1h`, by path; they are placed as `inputs` are, and then gain new "
+        "versions and lose old ones while the job runs",
+        dict,
+        max_length=100,
+        is_new=True,
+        checked="each is a window other than `@new`, or has a version's number; no path overlaps that of an input",
+        in_array=True,
+        in_kind=InKind.PROGRAM,
+    )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
     __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
     vars()["from"] = job_field(
@@ -479,7 +489,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     publish: NameTemplate | None = job_field(
         "a file name, in which `{param}` is replaced; when the job completes, its outputs become the newest version "
-        "of that name, unless they equal it",
+        "of that name, unless they equal it; a `service` instead publishes each of its `outputs` whenever it is saved",
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
         affects=Affects.NOTHING,
@@ -501,8 +511,8 @@ class DeclaredFields(StrictModel, defer_build=True):
         max_length=output_paths.MAX_PATHS,
         json_schema_extra={"x-or": [{"type": "string"}, *AS_WRITTEN["x-or"]]},
         stored_as="output_paths",
-        checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
-        "array with an absolute `cwd`, each has `{array_index}`",
+        checked="each is a relative path without `..`, `~` or variables, and is not inside an input; only a service "
+        "that publishes has wildcards; in an array with an absolute `cwd`, each has `{array_index}`",
         in_array=True,
         about_job="the submitted `outputs`: paths relative to where the job runs",
         about_array="the submitted `outputs`: paths relative to where each job runs",
@@ -660,10 +670,12 @@ class DeclaredFields(StrictModel, defer_build=True):
         False,
         checked="it has a `name` of letters, digits, `-` and `_` that starts with a letter, and that no unfinished "
         "service of its user has; it has a folder, and no `array`, `grid`, `max_attempts`, `unique_key`, `cache`, "
-        "`publish` or `interactive`",
+        "`publish_if` or `interactive`; with `publish` it has `outputs`",
+        in_kind=InKind.PROGRAM,
     )
     port: Annotated[Whole, Field(ge=1, le=65_535)] | None = job_field(
-        "the TCP port on which a `service` takes requests; by default the only one on which it listens",
+        "the TCP port on which a `service` takes requests; by default the only one on which it listens, or else the "
+        "only one of those that its command names",
         checked="the job is a `service`",
         needs=("service", "only a service (--service) can have one"),
     )
@@ -724,6 +736,6 @@ class DeclaredFields(StrictModel, defer_build=True):
 
     @property
     def input_paths(self) -> list[str]:
-        """The paths in the job's folder at which files are placed: those of `inputs` and of `from`. Sources at ``.``
-        are left out, because their files become part of the working directory."""
-        return [*self.inputs, *(path for path in getattr(self, "from") if not is_in_place(path))]
+        """The paths in the job's folder at which files are placed: those of `inputs`, `follow` and `from`. Sources at
+        ``.`` are left out, because their files become part of the working directory."""
+        return [*self.inputs, *self.follow, *(path for path in getattr(self, "from") if not is_in_place(path))]

@@ -16,7 +16,7 @@ from coordination.jobs.merging import merged
 from coordination.jobs.values.output_paths import is_on_host
 
 FIELDS = tuple(name for name, field in DECLARED.items() if field.in_kind is not None)
-FILES = ("inputs", "outputs", "publish", "publish_if")  # those by which kinds feed each other
+FILES = ("inputs", "follow", "outputs", "publish", "publish_if")  # those by which kinds feed each other
 _SETTINGS = {name for name in FIELDS if DECLARED[name].in_kind is InKind.SETTING} | {"requires"}
 _AS_MAPPING: dict[str, Callable[[Any], Any]] = {
     "inputs": inputs_by_path,
@@ -35,7 +35,7 @@ def withheld(body: Mapping[str, Any], program: Mapping[str, Any], *, kind_has_co
     if body.get("working_dir") is not None or is_on_host(str(body.get("cwd"))):
         return program.keys() - _SETTINGS, "folder"
     if kind_has_command and body.get("command") is not None:
-        return program.keys() & {"publish", "publish_if"}, "command"
+        return program.keys() & {"publish", "publish_if", "service"}, "command"
     return set(), ""
 
 

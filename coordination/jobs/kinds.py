@@ -27,6 +27,7 @@ from coordination.jobs.field_types import Argument, NameTemplate, Number, Scalar
 from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
+from coordination.jobs.requirements import Requires
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.series import JobSeries
 from coordination.jobs.shell.params import Values, kept_as_text
@@ -42,6 +43,7 @@ MAX_APPLIED_BYTES = 256 << 10  # an applied file is one entry of the journal
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 MAX_TRIGGERS = 1_000  # of one kind
+MAX_INSTANCES = 1_000  # of one kind
 MAX_FOLDERS = 100  # of one kind
 MAX_KEPT = 100_000
 EXAMPLE = ["p2p-python", "-m", "examples.learner.fleet"]  # the program of the shipped kinds
@@ -123,9 +125,17 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         group: str = Field(default_factory=str)
         inputs: dict[str, str] = Field(default_factory=dict)
         outputs: list[str] = Field(default_factory=list)
+        follow: dict[str, str] = Field(default_factory=dict)
+        service: bool = False
         publish: str | None = None
         publish_if: object = None
         name: str | None = None
+        cwd: str | None = None
+        image: str | None = None
+        fence: str = "attempt"
+        nodes: int = 1
+        trusted_only: bool = False
+        requires: Requires = Field(default_factory=Requires)
 
     @model_validator(mode="after")
     def _has_valid_variants(self) -> Kind:
@@ -148,6 +158,21 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
             if _ways_out(folder) != _ways_out(self.working_dir or ""):
                 raise ValueError(f"working_dir: a param must not lead out of its folder, as in {folder[:80]!r}")
         return self
+
+    @model_validator(mode="after")
+    def _has_valid_instances(self) -> Kind:
+        if self.service and self.trigger:
+            problem = "a service never completes, so it cannot be triggered; give `pending`, and `follow` the name"
+            raise typed.InvalidField(("populate", "after"), problem)
+        if self.service and self.populate is not None and self.populate.pending > MAX_INSTANCES:
+            raise typed.InvalidField(("populate", "pending"), f"a service has at most {MAX_INSTANCES:,} instances")
+        return self
+
+    @cached_property
+    def instances(self) -> list[dict[str, Any]]:
+        """The variant of each instance, if the populator keeps it running as a service."""
+        pending = self.populate.pending if self.service and self.populate is not None else 0
+        return [self.variants.at(place) for place in range(pending)]
 
     @cached_property
     def variants(self) -> Variants:
@@ -209,7 +234,7 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
 
     @property
     def params_of_names(self) -> set[str]:
-        names = (*self.inputs.values(), self.publish or "", *self.trigger)
+        names = (*self.inputs.values(), *self.follow.values(), self.publish or "", *self.trigger)
         return {param for name in names for param in name_params.params_in(name)}
 
     def param_texts(self, params: Mapping[str, Any]) -> dict[str, str]:
@@ -382,6 +407,8 @@ class Kinds:
             remedy = f"to run the kind as it is: p2pctl submit --kind {name}"
             warn([f"kind: the job has its own {own}, so it does not get the kind's {lacking}; {remedy}"])
         program = {field: value for field, value in program.items() if field not in withheld}
+        if program.get("service"):
+            program = {"name": name, **program}
         if "working_dir" in program:
             folder = self._folder_of(name, body)
             if folder not in self.folders:

@@ -18,6 +18,7 @@ from config import json_text
 from coordination.jobs.lane_caches import lane_cache
 
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
+INSTANCE_OF = "instance_of"  # the series of a service kind's instance; see `coordination.scheduling.instance_room`
 HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
 UNTRUSTED_CODE = "untrusted_code"  # see `commands.Release`. It is shown with the hints, but placement never ignores it
 OF_MEMBER = "member"  # the value of `UNTRUSTED_CODE` for an admin's rerun of a member's job; otherwise it is true
@@ -32,6 +33,7 @@ _OWN = (
     "secrets",
     "lacks_room",
     "part_of",
+    INSTANCE_OF,
     UNTRUSTED_CODE,
     *HINTS,
 )
@@ -78,6 +80,10 @@ def as_component(text: str, job: str, name: str, ports: Collection[int]) -> str:
     """The lane of one component of a job. It listens on these ports, or has them forwarded."""
     lane = {**json.loads(text), "part_of": [job, name, sorted(ports)]}
     return json.dumps(lane, sort_keys=True, separators=(",", ":"))
+
+
+def as_instance(text: str, series: str) -> str:
+    return json.dumps({**json.loads(text), INSTANCE_OF: series}, sort_keys=True, separators=(",", ":"))
 
 
 def with_secrets(text: str, names: Collection[str]) -> str:

@@ -141,6 +141,7 @@ RULES: dict[str, Rule] = {
     "env_files": BY_KEY,
     "inputs": Rule(_by_key, rival="from"),
     "from": Rule(_by_key, rival="inputs"),
+    "follow": BY_KEY,
     "publish_if": REPLACE,
     "outputs": Rule(_add_outputs),
     "resume_with": REPLACE,

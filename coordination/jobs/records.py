@@ -258,7 +258,7 @@ class HowFar(TypedDict):
 
 
 class StandIn(TypedDict):
-    """The job that takes a service's connections while that is not ready."""
+    """Another job that takes the connections to a service's name."""
 
     id: str
     attempt: int
@@ -430,9 +430,12 @@ class _QueuedJob(TypedDict):
     storing: NotRequired[Annotated[list[StoringMember], says("only while a job that has exited copies its files")]]
     at_risk: NotRequired[Annotated[AtRisk, says("while it runs, unless it is a service or session; omitted in lists")]]
     ready: NotRequired[Annotated[bool, says("only for a service, from the leader: whether it takes connections")]]
-    ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
+    ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port for connections, if it listens")]]
     why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]
     stand_in: NotRequired[Annotated[StandIn, says("only from `/services`, while a stand-in runs")]]
+    replicas: NotRequired[
+        Annotated[list[StandIn], says("only from `/services`: the other running jobs of a kind that share this name")]
+    ]
     members: NotRequired[Annotated[list[Member], says("for a gang, the ranks of its newest attempt")]]
     components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all; omitted by GET /jobs")]]
     stopping_on: NotRequired[

@@ -35,6 +35,7 @@ class SentFields:
     env_files: Mapping[str, str]
     project: str | None
     git: GitState | None
+    follow: Mapping[str, str]
     publish: str | None
     publish_if: str | Mapping[str, Mapping[str, float]] | None
     output_paths: Sequence[str]
@@ -83,6 +84,7 @@ class SpecFields(TypedDict, total=False):
     project: str
     git: GitState
     rerun_of: str
+    follow: dict[str, str]
     publish: str
     publish_if: str | dict[str, dict[str, float]]
     output_paths: list[str]
@@ -133,6 +135,7 @@ class RecordFields(TypedDict):
     project: str | None
     git: GitState | None
     rerun_of: str | None
+    follow: dict[str, str]
     publish: str | None
     publish_if: str | dict[str, dict[str, float]] | None
     output_paths: list[str]
@@ -165,6 +168,7 @@ class ArrayFields(TypedDict):
     links: dict[str, str]
     git: GitState | None
     rerun_of: str | None
+    follow: dict[str, str]
     output_paths: list[str]
     resume_with: list[str]
     notify: list[str]
@@ -196,6 +200,7 @@ class ClaimedFields(TypedDict):
     env_files: NotRequired[dict[str, str]]
     project: NotRequired[str]
     git: NotRequired[GitState]
+    follow: NotRequired[dict[str, str]]
     publish: NotRequired[str]
     publish_if: NotRequired[str | dict[str, dict[str, float]]]
     output_paths: NotRequired[list[str]]

@@ -63,7 +63,7 @@ class LeaderHooks:
 
     job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
     job_completed: list[Callable[[str], None]] = field(default_factory=list)
-    files_put: list[Callable[[], None]] = field(default_factory=list)  # a user has added a version
+    files_put: list[Callable[[], None]] = field(default_factory=list)  # a user or a service has added a version
     rolled_back: list[Callable[[], None]] = field(default_factory=list)
     trimmed: list[Callable[[Trimmed], None]] = field(default_factory=list)  # by `keep`, or for space
     missing_files_changed: list[Callable[[], None]] = field(default_factory=list)

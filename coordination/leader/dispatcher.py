@@ -29,6 +29,7 @@ from coordination.leader.hangs import Hangs
 from coordination.leader.heartbeats import HeartbeatReceiver
 from coordination.leader.keeper import SeriesKeeper
 from coordination.leader.leases import Lease, LeaseTable
+from coordination.leader.live_files import LiveFiles
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_commands import OperatorCommands
 from coordination.leader.placement import Placement, SeenLanes
@@ -72,6 +73,7 @@ class Dispatcher(LeaderCore):
         self.file_queries = FileQueries(self, self.maintenance, lambda: self.following.roots())  # noqa: PLW0108
         self.operator = OperatorCommands(self, self.maintenance, self.waiting)
         self.retention = Retention(self)
+        self.live_files = LiveFiles(self, lambda: self.keeper)
         self._unsubscribe: Callable[[], None] = lambda: None
         self.terms_begun = 0
         self._loop: asyncio.AbstractEventLoop | None = None

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from coordination.job_warnings import JobWarning
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.records import StoringMember
-from coordination.jobs.values.services import UNKNOWN, Readiness, ServiceProbe
+from coordination.jobs.values.services import UNKNOWN, Readiness, ServiceProbe, named_ports
 from coordination.queue.specs import StoredSpec
 from coordination.reads.progress import BarProgress
 from coordination.wording import span
@@ -144,6 +144,7 @@ class Lease:
     interactive: bool = False
     probe: ServiceProbe | None = None  # only for a service
     readiness: Readiness = UNKNOWN  # the result of the service's newest probe
+    has_listened: bool = False  # whether it or an earlier attempt has, as far as this leader knows
     probed_at: int = 0  # when that probe began
     is_leaving: bool = False  # a service that finishes its connections; see `service_updates`
     component: ComponentField | None = None
@@ -164,7 +165,7 @@ class Lease:
         self.lost_after_ms = round((job.get("lost_after_seconds") or 0) * 1000)
         self.interactive, self.component = "interactive" in job, job.get("component")
         if "service" in job:
-            self.probe = ServiceProbe(job.get("port"), job.get("ready_path"))
+            self.probe = ServiceProbe(job.get("port"), job.get("ready_path"), named_ports(job))
         self.own_limit = "own_limit" in job or "component" in job or self.interactive or self.probe is not None
 
     @property

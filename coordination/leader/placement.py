@@ -23,6 +23,7 @@ from coordination.queue.pending_lanes import ChangedLanes, GivenUp
 from coordination.queue.specs import parsed
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
+from coordination.scheduling.instance_room import InstanceRoom
 from coordination.scheduling.planner import Planner, PlanPolicy
 from coordination.scheduling.quotas import Records
 from coordination.scheduling.scoring import RoomScoring
@@ -66,10 +67,12 @@ class Placement:
         candidates = Candidates(self._scoring, leader.remoteness)
         candidates.has_files = lambda node, root: leader.files.is_on(node, root)  # noqa: PLW0108 - it is replaced
         candidates.free_bytes = lambda node: leader.files.free_bytes.get(node)  # noqa: PLW0108 - as above
+        planner = Planner(candidates, FairShares(self._group_weights, leader.kinds.floors), self._policy)
         return PlacementRounds(
-            Planner(candidates, FairShares(self._group_weights, leader.kinds.floors), self._policy),
+            planner,
             leader.leases,
             ExpectedJobs(lambda: leader.kinds, lambda: self.forecaster, self._clock.mono_ms),
+            InstanceRoom(planner, lambda: leader.kinds, leader.is_present),
             lanes=partial(self.restores.lanes, self._changed_lanes),
             propose=leader.propose,
             give_back=leader.release_in_progress,

@@ -28,7 +28,7 @@ from coordination.causes import HUNG_UP
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import NODE, is_outdated, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
-from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
+from coordination.jobs.lane import INSTANCE_OF, ONE_CPU, Head, lane_key, with_features
 from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.spelling import RECURRING
 from coordination.jobs.values.kept_paths import KEPT
@@ -47,6 +47,7 @@ from coordination.queue.specs import StoredSpec
 from coordination.reads.reader import HeldRow
 from coordination.scheduling.component_lanes import ComponentLanes
 from coordination.scheduling.fit import NO_END, Need, Offer, need_of
+from coordination.scheduling.instance_room import InstanceRoom
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Lane, PlacementPlan, PlannedAssignment, Planner, spared_until
 from coordination.scheduling.quotas import Records
@@ -115,6 +116,7 @@ class PlacementRounds:
         planner: Planner,
         leases: LeaseTable,
         expected: ExpectedJobs,
+        room: InstanceRoom,
         *,
         lanes: Callable[[int, int], Awaitable[ChangedLanes]],
         propose: Callable[[c.Command], Awaitable[Any]],
@@ -127,7 +129,7 @@ class PlacementRounds:
     ) -> None:
         """`lanes(limit, since)` reads the changed lanes. `give_back` releases jobs that no worker received. `arrived`
         is called for every placed job. `is_upgraded` tells whether all voters run this release."""
-        self.planner, self._leases, self.expected = planner, leases, expected
+        self.planner, self._leases, self.expected, self.room = planner, leases, expected, room
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
         self._is_upgraded = is_upgraded
         self._bars_outdated = False  # the value of `is_upgraded` that the planner's nodes follow
@@ -393,6 +395,8 @@ class PlacementRounds:
 
     async def _round(self) -> bool:
         """Runs one round. Returns False if another round must follow."""
+        if self._all and self.room.lift_bars():
+            self._reads_all_lanes = True
         if self._reads_all_lanes:
             self._reads_all_lanes, self._lanes_upto = False, 0
         expected = self.expected.current()  # a job that is submitted during the read may be missing from its result
@@ -421,7 +425,10 @@ class PlacementRounds:
             plan = self._plan_around(expected.values(), thorough=thorough)
         else:
             plan = self.planner.plan(self._mono_ms(), lanes, thorough=thorough)
+        plan = self._leaving_room(plan)
         self._carry_out(plan)
+        if thorough and not plan.unfinished:
+            self._preempt(self.room.review(self._mono_ms()))
         if self.planner.gangs.routes.has_requests:
             self.route_checks.dispatch()
         return not plan.unfinished
@@ -442,6 +449,16 @@ class PlacementRounds:
                 self.planner.settled(assignment, (), now)
                 self._stale.update(worker for worker, _ in assignment.members)
         return plan._replace(assignments=[pick for pick in plan.assignments if pick.lane not in lanes])
+
+    def _leaving_room(self, plan: PlacementPlan) -> PlacementPlan:
+        """Takes back the decisions that `room` rejects. The next round finds other nodes for those instances."""
+        if not (rejected := self.room.rejected(plan.assignments)):
+            return plan
+        for assignment in rejected:
+            self.planner.settled(assignment, (), self._mono_ms())
+            self._stale.update(worker for worker, _ in assignment.members)
+        self._reads_all_lanes = True
+        return plan._replace(assignments=[pick for pick in plan.assignments if pick not in rejected], unfinished=True)
 
     def place_new(self, seq: int, job: c.NewJob) -> EarlyPlacement | None:
         """Places a job that is about to be submitted as number `seq`, if no other job is pending and a worker can take
@@ -482,7 +499,7 @@ class PlacementRounds:
         self.planner.set_lane(
             Lane(
                 number=lane.shape,
-                need=self.need_of_lane(lane.requires),
+                need=self.room.allowed(self.need_of_lane(lane.requires)),
                 group=key.group,
                 user=key.user,
                 kind=key.kind,
@@ -543,12 +560,14 @@ class PlacementRounds:
         decided = self._take_claims(plan.assignments)
         if decided.entries:
             self._own(self._commit(decided, list(map(self._propose, self._commands(decided)))))
-        now = self._mono_ms()
-        for preemption in plan.preemptions:
-            for victim in preemption.victims:
-                if lease := self._leases.of_attempt(victim.node, victim.job, victim.attempt):
-                    self._leases.request_preemption(lease, "preempted", now)
-                    self.nudge(victim.node)
+        self._preempt(victim for preemption in plan.preemptions for victim in preemption.victims)
+
+    def _preempt(self, victims: Iterable[RunningAttempt]) -> None:
+        for victim in victims:
+            if lease := self._leases.of_attempt(victim.node, victim.job, victim.attempt):
+                victim.stopping = True
+                self._leases.request_preemption(lease, "preempted", self._mono_ms())
+                self.nudge(victim.node)
 
     def _take_claims(self, plan: list[PlannedAssignment]) -> _Decided:
         """Unparks the claims that a plan assigns jobs to."""
@@ -829,7 +848,7 @@ def master_port(token: int) -> int:
 @lane_cache
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that are sent to a worker with a job."""
-    unsent = ("lane", "user", "files", "features", "secrets", "part_of")
+    unsent = ("lane", "user", "files", "features", "secrets", "part_of", INSTANCE_OF)
     return {name: value for name, value in json_text.read(text).items() if name not in unsent}
 
 

@@ -1,4 +1,5 @@
-"""Restarts a service when the version behind its ``@latest`` or its tag changes.
+"""Restarts a service when the version behind its ``@latest`` or its tag changes, and ends the outdated instances of
+service kinds.
 
 The invariant: a service keeps its job and its files, a withdrawn model gets no new connection, and an instance that
 works is stopped only for one that is ready, unless the two cannot run together.
@@ -10,6 +11,9 @@ works is stopped only for one that is ready, unless the two cannot run together.
 Letting the stand-in succeed the service would load each model only once. But the id that users cancel, wait for and
 take files from would then change with every version.
 
+After a deploy, the populator submits a successor for each instance (`coordination.jobs.instances`), and that takes the
+part of the stand-in. Of the services that share a name, only one at a time stops without another to take its place.
+
 Each turn derives the next step from the queue and the leases, so a new leader continues where the last one stopped.
 What this class remembers only chooses the moment.
 """
@@ -17,18 +21,21 @@ What this class remembers only chooses the moment.
 from __future__ import annotations
 
 import json
-import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from coordination.alert_catalogue import SERVICE_FAILING, alert_finding
 from coordination.findings.finding import Finding
+from coordination.jobs import instances as of_kinds
 from coordination.jobs.ids import new_ids
-from coordination.jobs.values.services import UNKNOWN
+from coordination.jobs.values.services import UNKNOWN, named_ports
 from coordination.leader.core import LeaderCore
+from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease
 from coordination.queue import commands as c
 from coordination.queue.retry import HEALTHY_MS
+from coordination.queue.versions.serving import WAITS_FOR
 from coordination.reads.reader import QueueReader
 from coordination.reads.served_models import ServiceInstance
 
@@ -55,14 +62,25 @@ def lease_of(leader: LeaderCore, instance: ServiceInstance) -> Lease | None:
     return lease if lease is not None and lease.attempt == instance.attempt else None
 
 
+class Successor(NamedTuple):
+    """What the definition asks for in the place of an instance."""
+
+    instance: ServiceInstance | None  # once it is submitted
+    may_overlap: bool
+
+
+NO_SUCCESSOR = Successor(None, may_overlap=False)
+
+
 class ServiceUpdates:
     """For one term of the leader."""
 
-    def __init__(self, leader: LeaderCore) -> None:
+    def __init__(self, leader: Dispatcher) -> None:
         self._leader = leader
         self._since: dict[tuple[str, int, str], int] = {}  # when a condition of an attempt became true
         self._seen: set[tuple[str, int, str]] = set()  # those that are true in this turn
         self._leaving: set[str] = set()  # likewise, the instances that get no new connections
+        self._by_name: dict[tuple[str | None, str | None], list[ServiceInstance]] = {}  # likewise
         self._has_listened: set[str] = set()
         self._restarts = Counter[str]()
         self._last_stand_in: dict[str, tuple[str, int]] = {}  # by service: for which versions, and when
@@ -74,11 +92,20 @@ class ServiceUpdates:
         self._leader.rounds.stand_ins = frozenset(instance.seq for instance in stand_ins.values())
         served = [instance for instance in found if not instance.stands_in_for]
         self._seen, self._leaving = set(), set()
-        steps = [step for service in served for step in self._steps(service, stand_ins.pop(service.id, None))]
+        self._by_name = defaultdict(list)
+        for service in served:
+            self._by_name[_name_of(service)].append(service)
+        outdated = self._outdated(served)
+        self._leader.rounds.room.temporary = self._leader.rounds.stand_ins | {old.seq for old, _ in outdated.values()}
+        steps = [step for old, successor in outdated.values() for step in self._replace(old, successor)]
+        cancelled = {id for step in steps if isinstance(step, c.Cancel) for id in step.ids}
+        for service in served:
+            if service.id not in cancelled:
+                steps += self._steps(service, stand_ins.pop(service.id, None))
         steps += [self._cancel(orphan, "its service has ended") for orphan in stand_ins.values()]
         for instance in found:
             if (lease := lease_of(self._leader, instance)) is not None:
-                lease.is_leaving = instance.id in self._leaving
+                lease.is_leaving, lease.has_listened = instance.id in self._leaving, instance.id in self._has_listened
         self._forget_others({service.id for service in served})
         for step in steps:
             await self._leader.propose(step)
@@ -92,6 +119,8 @@ class ServiceUpdates:
             if self._is_drained(stand_in, is_urgent=bool(stand_in.withdrawn)):
                 yield self._cancel(stand_in, why)
             stand_in = None
+        if service.state == "waiting" and (service.reason or "").startswith(WAITS_FOR) and not service.awaited:
+            yield c.RestartService(self._leader.now_ms(), service.id, service.attempt, "")
         is_queued = service.state == "pending" or (service.state == "waiting" and not service.failures)
         if is_queued or not (service.newer or service.withdrawn):
             return  # a queued one chooses its versions when it starts
@@ -105,9 +134,65 @@ class ServiceUpdates:
         elif _runs_alone(service) or self._goes_first(service, stand_in):
             if stand_in is not None:
                 yield self._cancel(stand_in, "it cannot run beside its service")
-            yield from self._restart(service, None)
+            if self._may_stop_alone(service):
+                yield from self._restart(service, None)
         elif may_add:
             yield from self._start_stand_in(service)
+
+    # -- deploys -------------------------------------------------------------------------------------------------------
+
+    def _outdated(self, served: list[ServiceInstance]) -> dict[str, tuple[ServiceInstance, Successor]]:
+        """By id, the instances that the definition does not ask for. Wakes the populator if it has to submit others."""
+        leader, populator = self._leader, self._leader.placement.forecaster
+        if populator is None or not populator.enabled or leader.definitions.unreadable or leader.kinds.is_placeholder:
+            return {}
+        by_key = {service.key: service for service in served if service.key.startswith(of_kinds.PREFIX)}
+        successors = {
+            of_kinds.place_of(key): Successor(by_key.get(key), of_kinds.may_overlap(leader.kinds.by_name[name]))
+            for name, keys in of_kinds.wanted(leader.kinds).items()
+            for key in keys
+        }
+        if any(successor.instance is None for successor in successors.values()):
+            populator.wake()
+        found = ((service, successors.get(of_kinds.place_of(key), NO_SUCCESSOR)) for key, service in by_key.items())
+        return {service.id: (service, successor) for service, successor in found if successor.instance is not service}
+
+    def _replace(self, old: ServiceInstance, successor: Successor) -> Iterator[c.Command]:
+        """An instance that takes connections stays until its successor does, unless that cannot start beside it."""
+        new, lease = successor.instance, lease_of(self._leader, old)
+        if old.state == "running" and lease is not None and lease.readiness == UNKNOWN:
+            return
+        is_covered = new is not None and self._is_ready(new)
+        if self._is_ready(old) and not (is_covered or old.withdrawn):
+            may_overlap = successor.may_overlap and not _runs_alone(old)
+            if may_overlap and (new is None or not (self._goes_first(old, new) or self._has_port_of(old, new))):
+                return
+            if not self._may_stop_alone(old):
+                return
+        if self._is_drained(old, is_urgent=not is_covered):
+            yield c.Cancel(self._leader.now_ms(), (old.id,), "the definition of its kind has changed")
+            if new is not None and new.state == "waiting" and new.failures:
+                yield c.RestartService(self._leader.now_ms(), new.id, new.attempt, "")
+
+    def _has_port_of(self, old: ServiceInstance, new: ServiceInstance) -> bool:
+        """Whether a successor has failed twice beside a fixed port, although its retry would prefer any other node."""
+        lease = lease_of(self._leader, old)
+        has_failed_here = new.failures >= FAILURES and json.loads(new.failed_on or "[]") == [old.worker]
+        return has_failed_here and lease is not None and _has_fixed_port(old, lease)
+
+    def _may_stop_alone(self, service: ServiceInstance) -> bool:
+        """False while another service of its name is stopping, starting or failing."""
+        if (service.id, service.attempt, "leaving") in self._since:
+            return True
+        others = [other for other in self._by_name[_name_of(service)] if other is not service]
+        others = [other for other in others if of_kinds.place_of(other.key) != of_kinds.place_of(service.key)]
+        is_changing = (
+            other.id in self._leaving
+            or (other.state != "pending" and not self._is_ready(other))
+            or (other.state == "pending" and not self._finds_no_room(other))
+            for other in others
+        )
+        return not any(is_changing)
 
     # -- the state of an instance --------------------------------------------------------------------------------------
 
@@ -205,6 +290,10 @@ class ServiceUpdates:
         self._last_stand_in = {id: last for id, last in self._last_stand_in.items() if id in served}
 
 
+def _name_of(service: ServiceInstance) -> tuple[str | None, str | None]:
+    return service.spec.get("user"), service.spec.get("name")
+
+
 def _runs_alone(service: ServiceInstance) -> bool:
     return service.has_state or service.spec.get("fence") == "strict" or service.spec.get("nodes", 1) > 1
 
@@ -217,8 +306,7 @@ def _has_failed(instance: ServiceInstance) -> bool:
 def _has_fixed_port(service: ServiceInstance, lease: Lease) -> bool:
     """A guess. If it is wrong, the stand-in cannot listen, and its next attempt prefers another node."""
     port = lease.readiness.port or 0
-    named = re.findall(r"[0-9]+", json.dumps([service.spec.get(key) for key in ("port", "command", "env")]))
-    return port < FIRST_EPHEMERAL_PORT or str(port) in named
+    return port < FIRST_EPHEMERAL_PORT or port in {service.spec.get("port"), *named_ports(service.spec)}
 
 
 def _runs_unready_ms(leader: LeaderCore, instance: ServiceInstance) -> int:
@@ -254,8 +342,10 @@ async def findings(leader: LeaderCore) -> list[Finding]:
         else:
             continue
         if (service := by_id.get(instance.stands_in_for or instance.id)) is not None:
-            says = f"the service {service.spec['name']} does not start with {instance.models or 'no model'}: {cause}"
+            with_model = f" with {instance.models}" if instance.models else ""
+            says = f"the service {service.spec['name']} does not start{with_model}: {cause}"
             says += f"; it continues with {service.models}" if service is not instance and service.models else ""
-            fix = f"read p2pctl logs {instance.id}, then publish another version or roll back"
+            remedy = "publish another version or roll back" if instance.models else "correct the program"
+            fix = f"read p2pctl logs {instance.id}, then {remedy}"
             alerts[service.id] = alert_finding(SERVICE_FAILING.about(service.id), says, fix)
     return list(alerts.values())

@@ -64,6 +64,12 @@ class WaitingJobs:
             return pending.reason(pending.WAITS, "no leader is known, and only the leader places jobs")
         if ending := self._leader.rounds.endings.workers(record["number"]):
             return pending.reason(pending.WAITS, f"its last attempt is still ending on {', '.join(ending)}")
+        if (
+            record["service"]
+            and record.get("recurring")
+            and (room := self._leader.rounds.room.reasons.get(record["kind"]))
+        ):
+            return pending.reason(pending.WAITS, f"it leaves {room}")
         before, placed, reason = self.components.explain(record) if record.get("component") else ("", record, None)
         if placed is None:
             reason = reason or pending.reason(pending.WAITS, "")

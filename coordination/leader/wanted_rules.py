@@ -84,7 +84,7 @@ def _readers_of_new(kinds: Kinds) -> Mapping[str, list[JobSeries]]:
     for name, kind in kinds.by_name.items():
         for params in kind.combinations() if kind.trigger else ():
             with suppress(ValueError):  # the populator reports that the kind cannot be submitted
-                inputs = name_params.filled_inputs(kind.inputs, kind.param_texts(params))
+                inputs = name_params.filled_inputs(kind.inputs | kind.follow, kind.param_texts(params))
                 for choice in filter(None, map(choices.parse, inputs.values())):
                     if choice.form == choices.NEW:
                         readers[choice.name].add(kind.series(name, params))

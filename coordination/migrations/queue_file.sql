@@ -318,6 +318,14 @@ CREATE TABLE IF NOT EXISTS verdicts (
     gate TEXT NOT NULL, reached TEXT NOT NULL
 );
 CREATE UNIQUE INDEX IF NOT EXISTS verdicts_of_kind ON verdicts (kind, name);
+-- The newest saves that each service has offered (coordination/queue/versions/published_paths). `version` may be 0.
+CREATE TABLE IF NOT EXISTS published_paths (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, path BLOB NOT NULL, root TEXT NOT NULL, attempt INTEGER NOT NULL,
+    mtime_ns INTEGER NOT NULL, content TEXT NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL,
+    PRIMARY KEY (seq, n)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS published_paths_by_path ON published_paths (seq, path);
+CREATE INDEX IF NOT EXISTS published_paths_by_content ON published_paths (content, name, version);
 -- The unfinished jobs and arrays of each schedule, and its last one if that `has_failed`, because it may be retried.
 CREATE TABLE IF NOT EXISTS scheduled_jobs (
     seq INTEGER PRIMARY KEY, schedule TEXT NOT NULL, has_failed INTEGER NOT NULL DEFAULT 0

@@ -92,7 +92,7 @@ def publish(
     passed_on = making.passed_on(job, item)
     try:
         left = _outputs_to_publish(run, kind, job, passed_on, newest)
-        tags = tuple(newest.tags.split()) if left.root == newest.root else making.tags_of(job, item)
+        tags = tuple(newest.tags.split()) if left.root == newest.root else making.tags_of(job, item.id, item.attempt)
         command = c.PutFiles(now_ms, name, *left, newest.kind, tags, newest.copies, 0, **job["publisher"],
                              numbers_once=has_lineage, job=item.id if has_lineage else "",
                              times=Outputs.times_in(passed_on.outputs or b"{}"))  # fmt: skip

@@ -814,6 +814,39 @@ class RestartService:
 
 
 @dataclass(frozen=True, slots=True)
+class MoveWindow:
+    """Chooses the window again that this attempt follows at `path` (`versions.following`)."""
+
+    at_ms: int
+    id: str
+    attempt: int
+    path: str
+
+
+class SavedPath(NamedTuple):
+    """A file or folder that a running service has saved. The tree `root` has it at its `path`."""
+
+    path: bytes
+    root: str
+    size: int
+    files: int
+    times: str  # see `coordination.jobs.values.file_times`
+    mtime_ns: int  # of its newest file
+    content: str  # a digest of its files without their names
+
+
+@dataclass(frozen=True, slots=True)
+class PublishPaths:
+    """Makes a version of each of these saves of a running service (`versions.published_paths`). The result has an
+    `Outcome` for each."""
+
+    at_ms: int
+    id: str
+    attempt: int
+    items: tuple[SavedPath, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Trim:
     """Only in stored entries. It is `TrimSeries`, with pairs of a name and the last version that its readers have
     `used`."""
@@ -960,7 +993,7 @@ Command = (
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
     | PinImage | PinUrl | NoteWaiting | Trim | Watch | Observe | Withdraw | RollBack | MarkVersion | SetKeepRules
-    | TrimSeries | ExpireVersions | StartStandIn | RestartService
+    | TrimSeries | ExpireVersions | StartStandIn | RestartService | MoveWindow | PublishPaths
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -979,6 +1012,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
     "Watch": (1, Watched),
+    "PublishPaths": (3, SavedPath),
     "Observe": (1, Trouble),
     "Audit": (1, AuditRecord),
     "SettleNotifications": (1, Settled),

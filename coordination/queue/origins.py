@@ -57,7 +57,9 @@ def note_claims(
             _mark_components(run, arrays, spec["component"]["job"], mark["node"], noted[n].token)
     for n, spec in parts.items():
         if whole := specs.parsed(spec_of(run, spec["component"]["job"])).get(COMPONENT):
-            marked = _mark_copy(run, noted[n].seq, whole["node"], "components" if len(untrusted) < len(workers) else "")
+            marked = mark_attempt(
+                run, noted[n].seq, whole["node"], "components" if len(untrusted) < len(workers) else ""
+            )
             noted[n] = noted[n]._replace(spec=marked)
     return noted
 
@@ -65,10 +67,7 @@ def note_claims(
 def _mark_components(run: RunStatement, arrays: ArrayTable, id: str, node: str, token: int) -> None:
     """A process cannot be confined later, so the attempts in progress become outdated if the cluster demands that."""
     if COMPONENT not in (first := specs.parsed(spec_of(run, id))) and first:
-        rules = json.loads(AccessReads(run).body("confinement", "members") or "{}")
-        mark = UntrustedComponent(
-            node=node, confined_at=token if rules.get("enabled") and rules.get("untrusted_code") else 0
-        )
+        mark = UntrustedComponent(node=node, confined_at=token if confines_untrusted_code(run) else 0)
         marked = specs.changed(spec_of(run, id), {COMPONENT: mark})
         if array := arrays.by_id(id):
             arrays.set_spec(array, marked)
@@ -76,10 +75,16 @@ def _mark_components(run: RunStatement, arrays: ArrayTable, id: str, node: str, 
             run("UPDATE jobs SET spec = ? WHERE id = ?", (marked, id))
         for component_id in first["component"]["ids"].values():
             for (seq,) in run(_EARLIER_COPIES, (component_id, token)).fetchall():
-                _mark_copy(run, seq, node, "components")
+                mark_attempt(run, seq, node, "components")
 
 
-def _mark_copy(run: RunStatement, seq: int, node: str, cause: Literal["", "components"]) -> bytes:
+def confines_untrusted_code(run: RunStatement) -> bool:
+    rules = json.loads(AccessReads(run).body("confinement", "members") or "{}")
+    return bool(rules.get("enabled") and rules.get("untrusted_code"))
+
+
+def mark_attempt(run: RunStatement, seq: int, node: str, cause: Literal["", "components"]) -> bytes:
+    """Marks the newest attempt of a job, and returns its new spec."""
     spec, attempt = run("SELECT spec, attempt FROM jobs WHERE seq = ?", (seq,)).fetchone()
     mark = specs.parsed(spec).get(ATTEMPTS) or UntrustedAttempts(first=attempt, last=0, node="", seen=0, cause="")
     mark |= {"last": attempt, "seen": attempt, "node": mark["node"] or node, "cause": mark["cause"] or cause}

@@ -98,6 +98,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     definition_version: int
     started_under: int  # the definition in force when its inputs were chosen, if that is another
     stands_in_for: str  # see `versions.serving`
+    spoiled_by: str  # likewise
     image_batch: str  # see `tables.image_pins`
     given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; if absent, all of them
     uncounted: list[int]  # this and `checkpointed`: see `retry`

@@ -72,9 +72,10 @@ from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import keeping, replacing, serving
+from coordination.queue.versions import following, keeping, replacing, serving
 from coordination.queue.versions.choosing import Gone, Window
 from coordination.queue.versions.names import Names
+from coordination.queue.versions.published_paths import Outcome
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
 
 S = JobState
@@ -103,6 +104,7 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
         S.PENDING,
         S.CLAIMED,
     ): "a new attempt was placed on a worker, or an unstarted one was resumed when its worker returned",
+    (S.PENDING, S.WAITING): "it is a service, and an input has no version yet",
     (S.PENDING, S.CANCELLED): "cancelled, or its trigger is no longer due",
     (S.CLAIMED, S.RUNNING): "its process started",
     (S.CLAIMED, S.PENDING): "released, or the attempt failed without backoff",
@@ -220,6 +222,8 @@ class QueueState:
             c.Withdraw: self._on_withdraw,
             c.StartStandIn: self._on_start_stand_in,
             c.RestartService: self._on_restart_service,
+            c.MoveWindow: self._on_move_window,
+            c.PublishPaths: self._on_publish_paths,
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
             c.KeepLogs: lambda index, command: log_table.add(self._db.executemany, command),
@@ -1014,10 +1018,16 @@ class QueueState:
         row = self._row_by_seq(seq)
         if row.state != S.PENDING:
             return {}
+        if row.is_service:
+            self._flush()  # its seed follows from the totals
         try:
             return self._tracking.prepare(seq, row.kind, self.now_ms, with_descent=self._names.is_upgraded)
         except NotDue:
             self._cancel(row, "the versions that triggered it were dropped or used before it started")
+        except serving.NoVersionYet as reason:
+            wait = serving.LONGEST_WAIT_MS
+            self._requeue(row, wait=wait, failures=0, error=None, exit_code=None, reason=str(reason))
+            self._tell(E.WORK_QUEUED, row.id, row.kind, state="waiting")
         except Gone as gone:
             self._fail_without_files(row, str(gone))
         return {}
@@ -1825,6 +1835,24 @@ class QueueState:
         elif row.state == S.WAITING and not row.blockers:
             self._run("UPDATE jobs SET failures = 0, ready_ms = 0 WHERE seq = ?", (row.seq,))
             self._wake(row.seq)
+
+    def _on_move_window(self, index: int, command: c.MoveWindow) -> None:
+        self._names.upgrade()
+        row = self._row(command.id)
+        if row is None or row.attempt != command.attempt or row.state not in IN_PROGRESS:
+            return
+        if not following.move(self._run, row.seq, command.path, self.now_ms):
+            self._release(row, "it follows files of an untrusted node, and must be confined")
+
+    def _on_publish_paths(self, index: int, command: c.PublishPaths) -> list[Outcome] | Refused:
+        row = self._row(command.id)
+        if row is None or row.attempt != command.attempt or row.state not in IN_PROGRESS:
+            return Refused(409, "the attempt is over")
+        outcomes = self._names.publish_paths(row.seq, command, self.now_ms)
+        for outcome in outcomes:
+            if outcome.version:
+                self._recording.published_path(row, row.id, outcome.version, self.now_ms)
+        return outcomes
 
     def _on_change_access(self, index: int, command: c.ChangeAccess) -> Refused | None:
         refused = access_table.change(self._run, command)

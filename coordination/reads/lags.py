@@ -48,7 +48,7 @@ class LagReads:
         used = [json.loads(ancestors) for (ancestors,) in rows]
         lags: list[Lag] = []
         for name, form in forms.items() if used else ():
-            for version in choosing.select(run, name, form or choices.LATEST, 0):
+            for version in choosing.select(run, name, form if form and choices.is_tag(form) else choices.LATEST, 0):
                 behind = [self._between(name, highest.get(name, 0), version) for highest in used]
                 lags.append({"name": name, "version": version, "least": min(behind), "most": max(behind)})
         return lags

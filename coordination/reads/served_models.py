@@ -4,22 +4,31 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from coordination.jobs.instances import PREFIX
 from coordination.jobs.records import Input
 from coordination.jobs.values import choices, services
 from coordination.jobs.values.output_paths import is_on_host
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
-from coordination.queue.versions import choosing, stale_starts
-from coordination.queue.versions.serving import STANDS_IN_FOR
+from coordination.queue.versions import choosing, descent, serving, stale_starts
 
-_WITH_LATE_INPUTS = (
-    "SELECT seq, id, state, attempt, failures, worker, error, exit_code, spec "
+_UNFINISHED = (
     "FROM jobs INDEXED BY jobs_unique "
     "WHERE unique_key IS NOT NULL AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
-    'AND unique_key >= ?1 AND unique_key < ?1 || char(1114111) AND instr(spec, CAST(\'"choice":"\' AS BLOB)) '
+    "AND unique_key >= ?1 AND unique_key < ?1 || char(1114111)"
+)
+_TRACKED = (
+    "SELECT seq, id, unique_key, state, reason, attempt, failures, failed_on, worker, error, exit_code, spec "  # noqa: S608
+    f"{_UNFINISHED} AND EXISTS (SELECT 1 FROM tracked_jobs t WHERE t.seq = jobs.seq) "
     "AND EXISTS (SELECT 1 FROM meta WHERE key = 'descent')"
 )
+# The second range of keys repeats the condition of the partial index, so that SQLite uses it.
+_ENDED = (
+    "SELECT seq, id FROM jobs WHERE unique_key > ?1 AND unique_key < ?1 || char(1114111) AND unique_key >= 'service:' "
+    "AND unique_key < 'service;' AND max_attempts = ?2 AND finished_ms IS NOT NULL ORDER BY seq DESC LIMIT 10"
+)
+_IS_MAKER = "SELECT 1 FROM lineage WHERE name = ? AND version = ? AND job = ?"
 _HAS_SAVED = (
     "SELECT 1 FROM jobs WHERE seq = ?1 AND checkpoint IS NOT NULL UNION ALL SELECT 1 FROM saved_files WHERE seq = ?1 "
     "UNION ALL SELECT 1 FROM snapshots WHERE seq = ?1 LIMIT 1"
@@ -27,13 +36,16 @@ _HAS_SAVED = (
 
 
 class ServiceInstance(NamedTuple):
-    """A service with late inputs, or its stand-in."""
+    """A service that has late inputs, publishes or belongs to a kind, or the stand-in of one."""
 
     seq: int
     id: str
+    key: str
     state: str
+    reason: str | None
     attempt: int
     failures: int  # since it last ran for a minute
+    failed_on: str | None  # JSON
     worker: str | None
     error: str | None  # of the newest attempt that failed
     exit_code: int | None  # only until the next attempt
@@ -41,43 +53,61 @@ class ServiceInstance(NamedTuple):
     has_state: bool  # files that a second instance would lack, or write to concurrently
     newer: str  # such as ``policy@3``, if a restart would change a model; otherwise empty
     withdrawn: str  # likewise, a version that it has and that was withdrawn or dropped
+    awaited: str  # a name whose first version it needs; otherwise empty
 
     @property
     def stands_in_for(self) -> str | None:
-        return self.spec.get(STANDS_IN_FOR)
+        return self.spec.get(serving.STANDS_IN_FOR)
 
     @property
     def models(self) -> str:
         """Such as ``policy@2``."""
-        return ", ".join(f"{given['name']}@{given['version']}" for given in _chosen(self.spec) if given["version"])
+        inputs = choosing.late_inputs(self.spec).values()
+        return ", ".join(f"{given['name']}@{given['version']}" for given in inputs if given["version"])
+
+
+class KindInstance(NamedTuple):
+    """An unfinished instance of a service kind."""
+
+    key: str
+    kind: str
+    state: str
+    reason: str | None
 
 
 def instances(run: RunStatement) -> list[ServiceInstance]:
     """None until the queue has the present rules for versions, because a restart would keep its versions."""
     found = []
-    rows = run(_WITH_LATE_INPUTS, (services.KEY_PREFIX, services.UNLIMITED)).fetchall()
-    for seq, id, state, attempt, failures, worker, error, code, stored in rows:
-        spec = specs.parsed(stored)
+    for *columns, stored in run(_TRACKED, (services.KEY_PREFIX, services.UNLIMITED)).fetchall():
+        spec, (seq, id, *_) = specs.parsed(stored), columns
         has_state = bool(spec.get("output_paths") or is_on_host(spec.get("cwd") or ""))
         has_state = has_state or bool(run(_HAS_SAVED, (seq,)).fetchall())
-        newer = ", ".join(filter(None, (_newer(run, given) for given in _chosen(spec))))
-        withdrawn = stale_starts.first_dropped(run, _chosen(spec))
+        fixed = serving.fixed_inputs(spec)
+        newer = ", ".join(filter(None, (_newer(run, id, given) for given in fixed)))
+        withdrawn = spec.get(serving.SPOILED_BY) or stale_starts.first_dropped(run, fixed)
         found.append(
-            ServiceInstance(seq, id, state, attempt, failures, worker, error, code, spec, has_state, newer, withdrawn)
+            ServiceInstance._make([*columns, spec, has_state, newer, withdrawn, serving.awaited_name(run, spec)])
         )
     return found
 
 
-def _chosen(spec: StoredSpec) -> list[Input]:
-    return [given for given in choosing.late_inputs(spec).values() if "count" in given]
+def instances_of_kinds(run: RunStatement) -> list[KindInstance]:
+    rows = run(f"SELECT unique_key, kind, state, reason {_UNFINISHED}", (PREFIX, services.UNLIMITED))
+    return [KindInstance(*row) for row in rows.fetchall()]
 
 
-def _newer(run: RunStatement, given: Input) -> str:
-    """A window changes too often to restart a service for it."""
+def ended_in_place(run: RunStatement, place: str) -> list[tuple[str, bool]]:
+    """The last instances that have had a place, the newest first, each with whether a roll-back has reached it."""
+    rows = run(_ENDED, (place, services.UNLIMITED)).fetchall()
+    return [(id, descent.first_cut(run, descent.of_job(run, seq)) is not None) for seq, id in rows]
+
+
+def _newer(run: RunStatement, id: str, given: Input) -> str:
+    """A window changes too often to restart a service for it, and a service has what it has published itself."""
     if choices.is_window(given["choice"]):
         return ""
     current = choices.as_ranges(choosing.select(run, given["name"], given["choice"], 0))
     for version, root, *_ in choosing.rows_in(run, given["name"], current):
-        if root != given.get("root"):
+        if root != given.get("root") and not run(_IS_MAKER, (given["name"], version, id)).fetchall():
             return f"{given['name']}@{version}"
     return ""

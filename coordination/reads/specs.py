@@ -27,7 +27,7 @@ from coordination.jobs.requirements import Requires
 from coordination.jobs.values import choices, components, kept_paths, sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
-from coordination.queue.specs import StoredSpec, changed, job_of_template, parsed
+from coordination.queue.specs import changed, job_of_template, parsed
 from coordination.queue.tables import deleted_files
 from coordination.queue.versions.choosing import late_inputs
 from coordination.queue.versions.serving import unchosen_inputs
@@ -86,7 +86,7 @@ class StoredJobs:
         if (root := carried.get("working_dir")) and not self._files.needed([root]):
             deletion = self._files.deletion(seq)
             found["working_dir"] = f"its code was {deleted_files.describe(deletion) if deletion else 'deleted'}"
-        for path, job_input in _repeated_inputs(carried).items():
+        for path, job_input in unchosen_inputs(carried).items():
             if "versions" in job_input:
                 if deleted := self._files.deleted_among(job_input["name"], job_input["versions"]):
                     found[f"inputs.{path}"] = f"its input {deleted}"
@@ -111,7 +111,7 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
     values: dict[str, Any] = {
         name: carried.get(key, fields.STORED_DEFAULTS[key]) for key, name in fields.STORED.items()
     }
-    template = carried.get(TEMPLATE, {})
+    template, inputs = carried.get(TEMPLATE, {}), unchosen_inputs(carried)
     values |= template | {
         "kind": job.kind,
         "group": job.group,
@@ -126,7 +126,7 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},
         "secrets": sealing.named_secrets(values["secrets"]),
-        "inputs": {path: _input(job_input) for path, job_input in _repeated_inputs(carried).items()},
+        "inputs": {path: _input(job_input) for path, job_input in inputs.items() if path not in values["follow"]},
         "from": {path: _source(source) for path, source in values["from"].items()},
     }
     values["command"] = values["command"] or None  # the image's
@@ -168,10 +168,6 @@ def _given_key(unique_key: str | None, *, is_triggered: bool) -> str | None:
     if unique_key is None or is_triggered or cache_keys.step_of(unique_key):
         return None
     return _OWNER.sub("", unique_key)
-
-
-def _repeated_inputs(spec: StoredSpec) -> dict[str, Input]:
-    return unchosen_inputs(spec) if "service" in spec else spec.get("inputs", {})
 
 
 def _input(stored: Input) -> str:

@@ -19,7 +19,9 @@ _OLDEST_OF_SERIES = (
     f"SELECT t.series, j.kind, j.id, {_SINCE}, "  # noqa: S608 - constants
     "(SELECT succeeded_ms FROM streaks WHERE type = 'series' AND name = t.series) "
     "FROM (SELECT series, min(seq) AS seq FROM tracked_jobs WHERE outcome = '' AND series <> '' GROUP BY series) t "
-    "JOIN jobs j USING (seq) WHERE j.state = 'pending' ORDER BY t.series"
+    "JOIN jobs j USING (seq) WHERE j.state = 'pending' AND (j.max_attempts <> 0 OR NOT EXISTS ("  # see `UNLIMITED`
+    "SELECT 1 FROM tracked_jobs o CROSS JOIN jobs USING (seq) WHERE o.outcome = '' AND o.series = t.series "
+    "AND state = 'running')) ORDER BY t.series"
 )
 _OLDEST_OF_SCHEDULES = (
     f"SELECT s.schedule, j.kind, j.id, {_SINCE}, "  # noqa: S608 - constants

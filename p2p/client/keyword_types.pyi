@@ -43,6 +43,7 @@ class Fields(TypedDict, total=False):
     setup: str | float | bool
     setup_depends: Sequence[str] | str
     inputs: Mapping[str, str] | Sequence[str] | str
+    follow: Mapping[str, str]
     publish: str
     publish_if: str | Mapping[str, float | Mapping[str, float]]
     outputs: Sequence[str | PathLike[str]] | str | PathLike[str]

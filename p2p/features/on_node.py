@@ -11,6 +11,7 @@ from p2p.features.notifications.node import FEATURE as NOTIFICATIONS
 from p2p.features.pools.node import FEATURE as POOLS
 from p2p.features.services.node import FEATURE as SERVICES
 from p2p.features.slurm.node import FEATURE as SLURM
+from p2p.features.versions.node import FEATURE as VERSIONS
 
 FEATURES = (
     COMPONENTS,
@@ -22,5 +23,6 @@ FEATURES = (
     POOLS,
     SERVICES,
     SLURM,
+    VERSIONS,
 )
 ROUTES = [table for feature in FEATURES for table in feature.routes]

@@ -6,6 +6,7 @@ The queue's state machine reads these forms, so the meaning of one must never ch
 from __future__ import annotations
 
 import re
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
@@ -156,6 +157,34 @@ def ranges_of(text: str) -> list[Range]:
             raise ValueError(f"{text[:80]!r} is not an ascending list of versions, such as 3-7+9")
         ranges.append((first, last))
     return ranges
+
+
+def numbers_of(text: str) -> set[int]:
+    """The versions of a `ranges_text`."""
+    return {number for first, last in ranges_of(text) for number in range(first, last + 1)}
+
+
+def numbers_within(text: str, others: str) -> set[int]:
+    """The versions that two `ranges_text` have in common. The first may span any range."""
+    ranges, candidates = ranges_of(text), sorted(numbers_of(others))
+    spans = (candidates[bisect_left(candidates, first) : bisect_right(candidates, last)] for first, last in ranges)
+    return {number for span in spans for number in span}
+
+
+def check_followed(text: str) -> None:
+    """Raises ValueError unless this may be a value of `follow`."""
+    name, has_form, form = text.partition("@")
+    if "://" in text or not has_form:
+        raise ValueError(f"{text[:80]!r} is no window, such as {name[:80]}@last2; only a component can follow another")
+    if (choice := parse(text)) is None:
+        return
+    if choice.versions is not None:
+        raise ValueError(f"{text[:80]!r} names its versions, so it belongs in `inputs`")
+    if choice.form == NEW:
+        raise ValueError(f"only a job's completion uses up {name}@new; follow a window such as {name}@last100")
+    if not is_window(choice.form):
+        problem = f"a program that is loading {name}@{form} while that is replaced could mix the files of two versions"
+        raise ValueError(f"{problem}; follow {name}@last2, or put it in `inputs`, where it restarts a service")
 
 
 def count_of(ranges: Iterable[Range]) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
+from itertools import takewhile
 
 from coordination.jobs.values import image_paths
 from coordination.jobs.values.indexes import PLACEHOLDER
@@ -16,30 +17,49 @@ MAX_PATHS = 100
 MAX_CHARS = 1_000
 NAME_MAX = 255  # bytes, on Linux file systems
 WHOLE_DIRECTORY = "."
-_GLOB = re.compile(r"[*?]|\[.+\]|\{[^{}]*,[^{}]*\}")
+_WILDCARD = re.compile(r"[*?]|\[.+\]")
+_OTHER_PATTERN = re.compile(r"\*\*|\{[^{}]*,[^{}]*\}")
 _VARIABLE = re.compile(r"\$[A-Za-z_{(]")
 _TEMPLATE = re.compile(r"\{[^{}]*\}")
 
 
-def normalize(path: str, *, in_container: bool = False) -> str:
+def normalize(path: str, *, in_container: bool = False, may_be_pattern: bool = False) -> str:
     """The path without empty and ``.`` components. Raises ValueError if it cannot be an output. Only a path
     `in_container` may be absolute (`image_paths`)."""
     if in_container and path.startswith("/"):
-        absolute = "/" + "/".join(_steps(normalize(f".{path}")))
-        image_paths.folder_for(absolute)
+        absolute = "/" + "/".join(_steps(normalize(f".{path}", may_be_pattern=may_be_pattern)))
+        image_paths.folder_for(folder_of(absolute))
         return absolute
     shown, steps = repr(path[:80]), _steps(path)
     if not path:
         raise ValueError("the path is empty; use . for the whole directory")
     if path.startswith("/") or ".." in steps or (steps and steps[0].startswith("~")):
         raise ValueError(f"{shown} must be a relative path inside the directory where the job runs, without .. or ~")
-    if len(path) > MAX_CHARS or any(len(step.encode()) > NAME_MAX for step in steps):  # `_GLOB` is quadratic
+    if len(path) > MAX_CHARS or any(len(step.encode()) > NAME_MAX for step in steps):  # `_WILDCARD` is quadratic
         raise ValueError(f"{shown} is too long: the limit is {MAX_CHARS:,} characters, and {NAME_MAX} bytes per name")
-    if _GLOB.search(path):
-        raise ValueError(f"{shown} is a pattern, and patterns are not supported; name the directory that has the files")
+    if _OTHER_PATTERN.search(path):
+        raise ValueError(f"{shown} is a pattern that is not supported; name the directory that has the files")
+    if not may_be_pattern:
+        check_plain(path)
     if _VARIABLE.search(path):
         raise ValueError(f"{shown} has a variable, and variables are not expanded; name the directory above it")
     return "/".join(steps) or WHOLE_DIRECTORY
+
+
+def check_plain(path: str) -> None:
+    """Raises ValueError if it has a wildcard."""
+    if has_wildcard(path):
+        problem = f"{path[:80]!r} is a pattern, which only a service that publishes can have"
+        raise ValueError(f"{problem}; name the directory that has the files")
+
+
+def has_wildcard(path: str) -> bool:
+    return _WILDCARD.search(path) is not None
+
+
+def folder_of(pattern: str) -> str:
+    """The part of a normalized path that comes before its first name with a wildcard."""
+    return "/".join(takewhile(lambda step: not has_wildcard(step), pattern.split("/"))) or WHOLE_DIRECTORY
 
 
 def contains(outer: str, path: str) -> bool:
@@ -55,7 +75,7 @@ def outermost(paths: Iterable[str]) -> list[str]:
 
 def normalize_filled(path: str, given: str) -> str:
     """`path` is the valid output `given` with its params filled in, which must not make it absolute."""
-    return normalize(path, in_container=given.startswith("/"))
+    return normalize(path, in_container=given.startswith("/"), may_be_pattern=has_wildcard(given))
 
 
 def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], members: int | None) -> list[str]:
@@ -68,7 +88,7 @@ def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], m
     resolved = outermost(normalized)
     check_inputs(resolved, cwd, inputs)
     if cwd is not None and is_on_host(cwd):
-        if WHOLE_DIRECTORY in resolved:
+        if WHOLE_DIRECTORY in map(folder_of, resolved):
             raise ValueError(
                 f"'.' needs a directory of the job's own, because a retry would roll back all of {cwd[:200]}; "
                 "name the directory that the program writes, or upload a working directory (--working-dir)"

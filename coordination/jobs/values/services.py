@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
+
+from coordination.jobs.values.choices import LATEST
 
 # Job ids and numbers start with a digit, so a name is never mistaken for one.
 NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
+NAME_RULE = "a service's name starts with a letter, and has at most 63 letters, digits, - and _"
 READY_PATH = re.compile(r"/[!-~]*")
 UNLIMITED = 0  # the `max_attempts` of a service, and of no other job
 KEY_PREFIX = "service:"
+MOST_NAMED_PORTS = 200
 MEMBERS = "members"  # in `share`: all of them
 
 
 class ServiceProbe(NamedTuple):
-    """A service's `port` and `ready_path`."""
+    """A service's `port` and `ready_path`. Without the first, `named` chooses among several ports."""
 
     port: int | None
     path: str | None
+    named: frozenset[int] = frozenset()  # see `named_ports`
 
 
 class Readiness(NamedTuple):
@@ -30,6 +35,18 @@ class Readiness(NamedTuple):
 
 
 UNKNOWN = Readiness(problem="it has not been probed yet")
+NO_PORT = "it does not listen on any port"
+
+
+def named_ports(spec: Mapping[str, Any]) -> frozenset[int]:
+    """The numbers in a service's command and variables that could be ports."""
+    numbers = re.findall(r"(?<![0-9])[0-9]{2,5}(?![0-9])", " ".join([*spec["command"], *spec.get("env", {}).values()]))
+    return frozenset(map(int, numbers[:MOST_NAMED_PORTS]))
+
+
+def awaited(inputs: Iterable[str], publish: str | None) -> list[str]:
+    """Those of a service's inputs whose name must have a version before it starts."""
+    return [text for text in inputs if text.endswith(f"@{LATEST}") and text != f"{publish}@{LATEST}"]
 
 
 def check_ready_path(path: str) -> str:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 from typing_extensions import TypedDict
 
+from coordination.jobs import instances
 from coordination.jobs.kinds import MAX_TRIGGERS, Kind, Kinds, Populate
 from coordination.jobs.series import PAUSE_AFTER_FAILURES
 from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, delay_left, next_in, time_left
@@ -61,16 +62,33 @@ class SeriesState:
         return f"{self.failures_in_words}, {next_in(self.pause_left)}"
 
 
+class Vacancy(NamedTuple):
+    """An instance that can be submitted now."""
+
+    key: str
+    params: Mapping[str, Any]
+    inherits_from: str = ""  # the id of an earlier instance
+
+
+class Instances(NamedTuple):
+    """What the queue says about the instances of a service kind."""
+
+    running: int = 0
+    notes: tuple[str, ...] = ()  # about the others
+    vacancies: tuple[Vacancy, ...] = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KindCounts:
     """What the queue says about one kind."""
 
     unfinished: int = 0
     submitted_ever: int = 0  # without those that were `replaced`
-    replaced: int = 0  # their seeds are not used again
+    replaced: int = 0  # with the starts of its instances; their seeds are not used again
     since_added: float = math.inf  # seconds since the populator last added some
     whole: SeriesState = field(default_factory=SeriesState)  # without a trigger, the failures of the kind as a whole
     series: Mapping[str, SeriesState] = field(default_factory=dict)  # by key; without a trigger, those with trouble
+    instances: Instances = field(default_factory=Instances)
 
     def with_held(self, key: str, why: str) -> KindCounts:
         return replace(self, series={**self.series, key: replace(self.series.get(key, SeriesState()), held=why)})
@@ -91,7 +109,7 @@ def wanted_of(name: str, kind: Kind, have: KindCounts, *, force: bool, totals: M
     """The missing jobs of a populated kind. `force` overrides its pauses and delays, but not its total or its trigger.
     `totals` overrides the kinds' own totals."""
     assert kind.populate is not None
-    decide = _by_trigger if kind.trigger else _by_count
+    decide = _by_place if kind.service else _by_trigger if kind.trigger else _by_count
     return decide(name, kind, kind.populate, have, totals.get(name, kind.populate.total), force)
 
 
@@ -119,6 +137,25 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
     }
     notes = [_about(name, key, trouble) for key, trouble in sorted(troubles.items())]
     return WantedJobs(name, jobs, _explained([why, *notes]), is_paused=is_paused, problems=tuple(notes))
+
+
+def _by_place(name: str, kind: Kind, rule: Populate, have: KindCounts, total: int | None, force: bool) -> WantedJobs:
+    """An instance fails only by `no_retry_exit_codes` or for lack of an input. Its successor then has a delay."""
+    notes = [f"{have.instances.running} of {count(rule.pending, 'instance')} running", *have.instances.notes]
+    most = len(have.instances.vacancies)
+    if total is not None:
+        notes.append(f"{have.submitted_ever} of {total} ever")
+        most = max(total - have.submitted_ever, 0)
+    if (left := time_left(rule.every_seconds, have.since_added)) and not force:
+        most, notes = 0, [*notes, next_in(left)]
+    jobs: list[dict[str, Any]] = []
+    for key, params, inherits_from in have.instances.vacancies:
+        state = have.series.get(kind.series(name, params).key, SeriesState())
+        if len(jobs) < most and not state.held and (force or not delay_left(state.failures, state.since_failed)):
+            job = job_of(name, kind, params, have.submitted_ever + have.replaced + len(jobs)) | {instances.KEY: key}
+            jobs.append(job | {"from": {".": inherits_from}} if inherits_from else job)
+    troubles = [_about(name, key, text) for key, state in sorted(have.series.items()) if (text := trouble_of(state))]
+    return WantedJobs(name, jobs, _explained([*notes, *troubles]), problems=tuple(troubles))
 
 
 def _next_jobs(name: str, kind: Kind, have: KindCounts, lacking: int, room: dict[str, int]) -> list[dict[str, Any]]:

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from coordination.errors import InvalidInput
+from coordination.jobs import instances
 from coordination.jobs.kinds import MAX_TIMEOUT_SECONDS, Kind, Kinds
-from coordination.jobs.series import REPLACED, counted_jobs
+from coordination.jobs.series import REPLACED, STARTS, counted_jobs
 from coordination.jobs.states import FINISHED
 from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, longest_step
-from coordination.leader.auto_submit.population import KindCounts, SeriesState
+from coordination.leader.auto_submit.population import Instances, KindCounts, SeriesState, Vacancy
+from coordination.leader.ended_services import ExitingServices
 from coordination.leader.keeper import HeldSeries
 from coordination.queue.tables.streaks import SERIES
+from coordination.queue.versions.serving import WAITS_FOR
 from coordination.reads.reader import QueueReader
 from coordination.reads.series import SeriesRow
+from coordination.reads.served_models import KindInstance
 from coordination.reads.streaks import Streak
 
 
@@ -28,6 +32,8 @@ class SubmissionState:
     now_ms: int
     changed_ms: int
     held: Sequence[HeldSeries]
+    exits: ExitingServices
+    room: Mapping[str, str]  # see `InstanceRoom.reasons`
 
     def read(self, reader: QueueReader) -> dict[str, KindCounts]:
         """The counts of each populated kind."""
@@ -36,6 +42,7 @@ class SubmissionState:
             unfinished[name] += 0 if state in FINISHED else jobs
         totals = reader.series.totals()
         failing = {key: streak for key, streak in reader.streaks.of_type(SERIES).items() if streak.failures}
+        serving = reader.instances_of_kinds() if instances.wanted(self.kinds) else []
         counts = {}
         for name, kind in self.kinds.by_name.items():
             if kind.populate is None:
@@ -45,12 +52,48 @@ class SubmissionState:
             counts[name] = KindCounts(
                 unfinished=unfinished[name],
                 submitted_ever=counted_jobs(totals, name),
-                replaced=totals.get((name, REPLACED), 0),
+                replaced=totals.get((name, REPLACED), 0) + totals.get((name, STARTS), 0),
                 since_added=self._since_added(reader, name, kind.populate.every_seconds),
                 whole=replace(self._whole(reader, name, failing), has_unfinished=unfinished[name] > 0),
                 series=(self._with_triggers if kind.trigger else self._with_trouble)(reader, name, kind, failing),
+                instances=self._instances(reader, name, serving),
             )
         return counts
+
+    def _instances(self, reader: QueueReader, name: str, serving: Sequence[KindInstance]) -> Instances:
+        if not (wanted := instances.wanted(self.kinds).get(name)):
+            return Instances()
+        own = [instance for instance in serving if instance.key in wanted]
+        waits = Counter(instance.reason for instance in own if instance.state == "waiting")
+        notes = [
+            f"{n} waiting for the first version of {reason.removeprefix(WAITS_FOR)}"
+            for reason, n in waits.items()
+            if reason is not None and reason.startswith(WAITS_FOR)
+        ]
+        if (pending := sum(instance.state == "pending" for instance in own)) and name in self.room:
+            notes.append(f"{pending} leaving {self.room[name]}")
+        present, taken = {instance.key for instance in own}, {instances.place_of(instance.key) for instance in serving}
+        vacancies = (self._vacancy(reader, name, key, taken) for key in wanted if key not in present)
+        running = sum(instance.state == "running" for instance in own)
+        return Instances(running, tuple(notes), tuple(filter(None, vacancies)))
+
+    def _vacancy(self, reader: QueueReader, name: str, key: str, taken: Collection[str]) -> Vacancy | None:
+        """None while the instance must wait for its predecessor to exit."""
+        kind, place = self.kinds.by_name[name], instances.place_of(key)
+        vacancy = Vacancy(key, instances.wanted(self.kinds)[name][key])
+        if instances.may_overlap(kind):
+            return vacancy
+        if place in taken:
+            return None
+        for id, was_rolled_back in reader.ended_in_place(place):
+            record = reader.job(id, history=False)
+            if record is not None and self.exits.has(record):
+                return None
+            if not instances.inherits_files(kind) or (was_rolled_back and kind.follow):
+                break
+            if record is not None and record["snapshot"] and record["snapshot"]["files"]:
+                return vacancy._replace(inherits_from=id)
+        return vacancy
 
     def _since_added(self, reader: QueueReader, name: str, wait: float) -> float:
         """A time that one series has from a wrong clock must not hide those of the others."""

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from config.typed import Place, join
 from coordination.errors import InvalidInput
+from coordination.jobs import instances
 from coordination.jobs.grids import names_in
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind, Kinds
@@ -99,6 +100,8 @@ def _new_forms(kinds: Kinds) -> Iterator[str]:
     for name, kind in kinds.by_name.items():
         if kind.populate is not None and isinstance(kind.populate.vary, list):
             yield f"a list in kinds.{name}.populate.vary"
+        if kind.service or kind.follow:
+            yield f"`service` or `follow` in kinds.{name}"
         if kind.params_of_folder or kind.words_of_texts & (kind.placeholders | kind.declared_params):
             yield f"a param in the `env`, `name` or `working_dir` of kinds.{name}"
     jobs = [(f"schedules.{name}", schedule.job) for name, schedule in kinds.schedules.items()]
@@ -138,7 +141,8 @@ def _samples(kinds: Kinds) -> Iterator[_Sample]:
 def _jobs_of_kind(name: str, kind: Kind) -> list[dict[str, Any]]:
     """The populator's jobs, as far as their names differ, or else one with what the kind leaves to its submitter."""
     if kind.populate is not None:
-        return [population.job_of(name, kind, params, 0) for params in kind.combinations(kind.params_of_names)]
+        jobs = [population.job_of(name, kind, params, 0) for params in kind.combinations(kind.params_of_names)]
+        return [job | {instances.KEY: instances.PREFIX} for job in jobs] if kind.service else jobs
     if kind.command is None or name == "command":
         return [{"kind": name, "command": ["true"], "params": dict.fromkeys(kind.params_of_names, 1) | kind.params}]
     return [{"kind": name, "params": dict.fromkeys(kind.placeholders - kind.params.keys(), 1)}]

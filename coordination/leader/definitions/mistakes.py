@@ -66,6 +66,7 @@ def mistakes_in(kinds: Kinds, flows: Sequence[Flow], existing: Collection[str]) 
         *_keeps_without_effect(kinds, flows),
         *_too_many_versions(kinds, flows),
         *_shared_models(kinds, flows),
+        *_unserved_variants(kinds),
         *_fixed_seeds(kinds),
         *_misspelled_ends(kinds),
     ):
@@ -133,7 +134,13 @@ def _cycles(flows: Sequence[Flow], publishers: _Publishers, existing: Collection
             name, field = awaited(flow)[0]
             makers = ", ".join(sorted({join(*maker.place) for maker in publishers.of(name)}))
             problem = f"it cannot start before {name!r} has a version, and neither can what publishes that ({makers})"
-            yield Mistake(flow.place, field, f"{problem}; start one kind with `pending` and @latest, or put a version")
+            waits = any(reading.is_awaited and reading.name == name for reading in flow.readings)
+            remedy = (
+                f"let it `follow` {name}@last2"
+                if waits and flow.publishes
+                else "start one kind with `pending` and @latest"
+            )
+            yield Mistake(flow.place, field, f"{problem}; {remedy}, or put a version")
 
 
 def _short_keeps(kinds: Kinds, flows: Sequence[Flow], publishers: _Publishers) -> Iterator[Mistake]:
@@ -152,7 +159,7 @@ def _missing_keeps(kinds: Kinds) -> Iterator[Mistake]:
     for name, kind in kinds.by_name.items():
         rule = kind.populate
         is_endless = rule is not None and rule.total is None and bool(rule.pending or rule.after)
-        if is_endless and kind.keep is None and (kind.outputs or kind.publish):
+        if is_endless and kind.keep is None and (kind.publish or (kind.outputs and not kind.service)):
             problem = "its jobs leave outputs and are submitted without end, so they would fill the disks"
             yield Mistake(("kinds", name), "populate", f"{problem}; add `keep`, the number of them to keep")
 
@@ -181,7 +188,7 @@ def _shared_models(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
     """Variants may share a name that is read as a window. They may also compete for one through a gate, if each brings
     a candidate of its own."""
     readings = [reading for flow in flows for reading in flow.readings]
-    windows = {reading.name for reading in readings if choices.is_window(reading.form)}
+    windows = {reading.name for reading in readings if choices.is_window(reading.form) and reading.field != "follow"}
     models = {reading.name for reading in readings if reading.follows and not reading.is_tag} - windows
     for name, kind in kinds.by_name.items():
         if kind.populate is None or not kind.publish:
@@ -199,6 +206,15 @@ def _shared_models(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
                 problem = f"its variants differ in {' and '.join(differing)}, but overwrite each other's {published!r}"
                 remedy = f"put {{{differing[0]}}} into that name, or pair the values, with one row for each name"
                 yield Mistake(("kinds", name), "publish", f"{problem}; {remedy}, as in {PAIRED}")
+
+
+def _unserved_variants(kinds: Kinds) -> Iterator[Mistake]:
+    """Jobs take turns with the variants, but an instance keeps its own."""
+    for name, kind in kinds.by_name.items():
+        served = len({kind.series(name, params) for params in kind.instances})
+        if 0 < served < kind.variants.count:
+            problem = f"its instances would run only {served:,} of its {kind.variants.count:,} variants"
+            yield Mistake(("kinds", name), "populate.pending", f"{problem}, because each keeps one; raise it")
 
 
 def _misspelled_ends(kinds: Kinds) -> Iterator[Mistake]:

@@ -12,5 +12,6 @@ def lags_of(reader: QueueReader, kind: Kind, key: str, flow: Flow) -> list[Lag]:
     """`key` and `flow` are those of one series of a populated kind."""
     if kind.trigger:
         return []
-    forms = {read.name: read.form for read in flow.readings if read.follows and read.name != flow.publishes}
+    models = (read for read in flow.readings if read.follows or (read.field == "follow" and not read.number))
+    forms = {read.name: read.form for read in models if read.name != flow.publishes}
     return reader.lags.of_series(key, flow.publishes, forms)

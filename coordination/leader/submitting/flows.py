@@ -11,7 +11,7 @@ from coordination.jobs import kind_programs
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import name_of
-from coordination.jobs.values import choices
+from coordination.jobs.values import choices, services
 from coordination.jobs.values.name_params import PLACEHOLDER
 
 
@@ -19,11 +19,12 @@ class NameRead(NamedTuple):
     """A name that jobs read or wait for."""
 
     name: str
-    field: str  # inputs or populate.after
+    field: str  # inputs, follow or populate.after
     form: str = ""  # see `choices`; empty for a plain name, a version's number or a trigger
     versions: int = 1  # how many it needs
     template: str = ""  # the name before its params were filled in
     number: int = 0  # if it names one version
+    is_awaited: bool = False  # by a service
 
     @property
     def follows(self) -> bool:
@@ -33,7 +34,7 @@ class NameRead(NamedTuple):
     @property
     def is_required(self) -> bool:
         """Whether no job starts before the name has a version."""
-        return not self.form or self.is_tag
+        return not self.form or self.is_tag or self.is_awaited
 
     @property
     def is_tag(self) -> bool:
@@ -64,7 +65,7 @@ def flows_of(kinds: Kinds) -> list[Flow]:
 def _flows(kinds: Kinds) -> Iterator[Flow]:
     for name, kind in kinds.by_name.items():
         if kind.populate is None:
-            yield _flow(("kinds", name), name, kind.inputs, kind.publish, {}, {})._replace(is_automatic=False)
+            yield _flow(("kinds", name), name, vars(kind), {}, {})._replace(is_automatic=False)
             continue
         yield from (flow_of_series(name, kind, params) for params in kind.combinations(only=kind.params_of_names))
     for name, schedule in kinds.schedules.items():
@@ -79,7 +80,7 @@ def flow_of_series(name: str, kind: Kind, params: Mapping[str, Any]) -> Flow:
     assert kind.populate is not None
     texts = kind.param_texts(params)
     texts.pop(kind.populate.seed_param or "", None)
-    return _flow(("kinds", name), name, kind.inputs, kind.publish, kind.trigger, texts)
+    return _flow(("kinds", name), name, vars(kind), kind.trigger, texts)
 
 
 def flow_of_job(place: Place, job: JobSpec, kinds: Kinds) -> Flow:
@@ -89,16 +90,11 @@ def flow_of_job(place: Place, job: JobSpec, kinds: Kinds) -> Flow:
     program = kinds.program_for(name, body)
     withheld, _ = kind_programs.withheld(body, program, kind_has_command=kind.command is not None)
     body = kind_programs.inherit(body, {field: value for field, value in program.items() if field not in withheld})
-    return _flow(place, name, body.get("inputs", {}), body.get("publish"), {}, kind.param_texts(job.params))
+    return _flow(place, name, body, {}, kind.param_texts(job.params))
 
 
 def _flow(
-    place: Place,
-    kind: str,
-    inputs: Mapping[str, str],
-    publish: Any,
-    trigger: Mapping[str, int],
-    texts: Mapping[str, str],
+    place: Place, kind: str, job: Mapping[str, Any], trigger: Mapping[str, int], texts: Mapping[str, str]
 ) -> Flow:
     """A name that is read with a param that varies freely is left out. Params are masked first, because a name ends
     at an ``@``, and a password cannot be recognized without it."""
@@ -107,12 +103,17 @@ def _flow(
         return PLACEHOLDER.sub(lambda found: masked_text(texts.get(found[1], found[0])), text)
 
     readings = [NameRead(filled(name), "populate.after", "", least, name) for name, least in trigger.items()]
-    for written in (text for text in inputs.values() if "://" not in text):
+    publish = filled(job.get("publish") or "")
+    inputs = [(field, text) for field in ("inputs", "follow") for text in job.get(field, {}).values()]
+    for field, written in inputs:
+        if "://" in written:
+            continue
         text, template = filled(written), written.partition("@")[0]
         choice = None if "{" in text else choices.parse(text)
         form = choice.form if choice is not None else ""
         name, _, version = text.partition("@")
         number = int(digits) if (digits := version.removeprefix("v")).isascii() and digits.isdecimal() else 0
-        readings.append(NameRead(name, "inputs", form, choices.window_count(form) or 1, template, number))
+        is_awaited = bool(job.get("service") and services.awaited([text], publish))
+        readings.append(NameRead(name, field, form, choices.window_count(form) or 1, template, number, is_awaited))
     known = tuple(reading for reading in readings if "{" not in reading.name)
-    return Flow(place, kind, True, known, filled(publish or ""))
+    return Flow(place, kind, True, known, publish)

@@ -42,12 +42,19 @@ Found = NameVersion | Unchosen  # what an input stands for at the submission
 
 
 def with_params(spec: JobSpec, kind: Kind) -> JobSpec:
-    """The job with its params filled into the names that it reads and publishes. Raises InvalidInput."""
+    """The job with its params filled into the names that it reads and publishes. What it follows is among its inputs
+    too, because it starts as one. Raises InvalidInput."""
     changes: dict[str, Any] = {}
     field = "inputs"
     try:
         if any(map(name_params.params_in, spec.inputs.values())):
             changes[field] = name_params.filled_inputs(spec.inputs, kind.param_texts(spec.params))
+        field = "follow"
+        if spec.follow:
+            changes[field] = name_params.filled_inputs(spec.follow, kind.param_texts(spec.params))
+            changes["inputs"] = changes.get("inputs", spec.inputs) | changes[field]
+            for text in changes[field].values():
+                choices.check_followed(text)
         field = "publish"
         if spec.publish is not None and name_params.params_in(spec.publish):
             changes[field] = name_params.filled_name(spec.publish, kind.param_texts(spec.params))
@@ -64,7 +71,9 @@ def about_rerun(spec: JobSpec, kind: Kind) -> list[str]:
     if spec.rerun_of is None or not kind.params_of_names or kind.lends_only_defaults(vars(spec)):
         return []
     with suppress(InvalidInput):
-        of_kind = with_params(spec.model_copy(update={"inputs": kind.inputs, "publish": kind.publish}), kind)
+        of_kind = with_params(
+            spec.model_copy(update={"inputs": kind.inputs, "follow": kind.follow, "publish": kind.publish}), kind
+        )
         if kept := sorted(_names(spec) - _names(of_kind)) if _names(of_kind) - _names(spec) else []:
             return [f"params: they do not change the names in a rerun, which keeps {', '.join(kept[:MOST_NAMED])}"]
     return []
@@ -98,10 +107,15 @@ def _is_unchosen_new(text: str) -> bool:
 
 
 def look_up(
-    named: Mapping[str, str], now_ms: int, kinds: Kinds, expected: Collection[str], reader: QueueReader
+    named: Mapping[str, str],
+    now_ms: int,
+    kinds: Kinds,
+    expected: Collection[str],
+    reader: QueueReader,
+    awaited: Collection[str] = (),
 ) -> tuple[dict[str, Found], list[str]]:
     """Looks up inputs as they were written, each of which maps to its field. The `expected` names need no other
-    publisher. Also returns warnings. Raises InvalidInput."""
+    publisher, and a service waits for the `awaited` inputs. Also returns warnings. Raises InvalidInput."""
     found: dict[str, Found] = {}
     warnings = []
     publishers = FuturePublishers(kinds, expected, reader)
@@ -112,7 +126,8 @@ def look_up(
                 if not (publishers.exist_for(choice.name) or _is_inbox(choice, kinds)):
                     problem = f"there are no files {choice.name!r}, and nothing publishes that name"
                     raise InvalidInput(field, f"{problem}; p2pctl files lists the names")
-                warnings.append(f"{field}: there are no files {choice.name!r} yet, so the job may get an empty folder")
+                outcome = "the service waits for them" if text in awaited else "the job may get an empty folder"
+                warnings.append(f"{field}: there are no files {choice.name!r} yet, so {outcome}")
         elif (version := reader.files.find(*split_version(text))) is not None:
             found[text] = version
             warnings += about_promotion(reader, text, version, field)

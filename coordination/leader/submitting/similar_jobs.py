@@ -63,6 +63,8 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
     """Returns None if the rest of the job depends on its command or on its position in the batch."""
     if type(body) is not dict or spec.command is None or spec.params or spec.inputs or spec.is_array or spec.component:
         return None
+    if spec.follow:
+        return None
     if spec.cache or spec.publish is not None or spec.sources or spec.service or spec.resume_with or spec.rerun_of:
         return None
     others = _others(body)

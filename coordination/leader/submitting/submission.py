@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import definition_digests, fields, provenance
+from coordination.jobs import definition_digests, fields, instances, provenance
 from coordination.jobs.experiments import halving
 from coordination.jobs.features import needed_by
 from coordination.jobs.field_types import exit_codes
-from coordination.jobs.grids import fill, param_text
+from coordination.jobs.grids import fill, names_in, param_text
 from coordination.jobs.ids import new_ids
 from coordination.jobs.job import JobSpec, check_directions
 from coordination.jobs.job_texts import JobTexts
@@ -26,6 +26,7 @@ from coordination.jobs.kinds import RETRY_FIELDS, Kind, Kinds
 from coordination.jobs.lane import (
     ONE_CPU,
     LaneKey,
+    as_instance,
     beside_files,
     environment_tag,
     lane_text,
@@ -109,6 +110,7 @@ class Submission:
         self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
         self.warnings: dict[str, None] = {}  # an ordered set
         self.service_keys: set[str] = set()
+        self.awaited_by_services: set[str] = set()  # inputs, as they were written
         self.shares: list[SharedService] = []
         self.with_cache: set[int] = set()  # positions
         self.reruns: set[int] = set()  # positions of the jobs that may replace a cached result
@@ -178,7 +180,10 @@ class Submission:
         n = len(self._jobs)
         if n >= MAX_BATCH_JOBS:
             raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs per batch")
+        instance = body.get(instances.KEY) if self._by == "populator" else None
         try:
+            if instance is not None:
+                body = {field: value for field, value in body.items() if field != instances.KEY}
             body = self._kinds.with_program(body, self._warn)
         except InvalidInput as error:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
@@ -190,7 +195,7 @@ class Submission:
         check_size(body, self._prefix(n))
         spec = validated(JobSpec, body, prefix=self._prefix(n), context={"now": self._now_ms / 1000})
         try:
-            self._jobs.append(self._resolve(spec))
+            self._jobs.append(self._resolve(spec, instance))
         except InvalidInput as error:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
         if spec.rerun_of:
@@ -221,12 +226,13 @@ class Submission:
                 raise
             self._warn([f"{error.field}: {error.detail}; until then, its jobs are rejected"])
 
-    def _resolve(self, spec: JobSpec) -> NewJob:
+    def _resolve(self, spec: JobSpec, instance: str | None) -> NewJob:
+        """`instance` is the unique key of an instance of a service kind."""
         self._check_directions(spec)
         kinds = self._kinds
         name = kinds.canonical(spec.kind)
         kind = kinds.by_name[name]
-        if spec.inputs or spec.publish is not None:
+        if spec.inputs or spec.follow or spec.publish is not None:
             spec = named_files.with_params(spec, kind)
             self._warn(named_files.about_rerun(spec, kind))
         keeps_nothing = kept_paths.NONE in spec.outputs
@@ -246,7 +252,9 @@ class Submission:
         values["user"] = spec.user or self._user or None
         if spec.service:
             timeout = spec.timeout_seconds
-            values |= {"max_attempts": services.UNLIMITED, "unique_key": self._service_key(values)}
+            values["max_attempts"] = services.UNLIMITED
+            if spec.publish is not None:
+                self._voters.require_upgrade("a service with `publish`")
         elif spec.interactive:
             idle = IDLE_SECONDS if spec.idle_seconds is None else spec.idle_seconds
             values |= {"max_attempts": 1, "preemptible": bool(spec.preemptible), "idle_seconds": idle}
@@ -255,6 +263,8 @@ class Submission:
         values["env"] = merged({"env": self._env | kind.env}, {"env": spec.env, "secrets": spec.secrets})["env"]
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
         template = _fill_texts(values, spec, kind, grid.names if grid else ()) if spec.params or kind.params else {}
+        if spec.service:
+            values["unique_key"] = self._service_key(values, instance)
         self._warn(kinds.about_folder_of_rerun(spec, name))
         self._warn(kinds.command_warnings(spec, name, grid.names if grid else ()))
         if spec.stop_early is not None:
@@ -286,6 +296,8 @@ class Submission:
             carried |= grid.stored
         else:
             template |= provenance.template_of(spec, values)
+        if seed := kind.populate.seed_param if instance and kind.populate else None:
+            template = self._with_open_seed(template, spec, name, seed)
         if template:
             carried[provenance.TEMPLATE] = template
         if self._indirect:
@@ -299,6 +311,8 @@ class Submission:
         if mark := named_files.mark_of(spec, name, kind, self._by):
             if mark["by"] == "populator":
                 mark["definition"] = definition_digests.of_kind(self._kinds, name)
+            if seed:
+                mark["seed"] = seed
             carried[MARK] = mark
             if "after" in mark:
                 values["unique_key"] = kind.series(name, spec.params).unique_key
@@ -306,6 +320,8 @@ class Submission:
         self.steps.add(spec, carried)
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs
+            if spec.service:
+                self.awaited_by_services.update(services.awaited(spec.inputs.values(), spec.publish))
         # The nodes of a Slurm script are idle whenever its steps run elsewhere, which must not count as being stuck.
         if spec.timeout_seconds is not None or (spec.slurm is not None and spec.nodes > 1):
             carried["own_limit"] = True
@@ -325,6 +341,8 @@ class Submission:
             shape = self._lanes[same] = with_secrets(with_features(text, features), secrets)
         if spec.working_dir is not None or spec.inputs:
             shape = self._with_tags(shape, values)
+        if instance:
+            shape = as_instance(shape, kind.series(name, spec.params).key)
         # A jobs.yaml may spell out the default for the kind `command`, which is no request for one CPU.
         is_asked = (spec.requires is not None or name != "command") and "cpus" in requires.model_fields_set
         if is_asked and requires.cpus == 1 and spec.slurm is None:
@@ -369,7 +387,24 @@ class Submission:
             return False
         return not (output_paths.is_on_host(spec.own_cwd or "") or kept_paths.is_call(command))
 
-    def _service_key(self, values: Mapping[str, Any]) -> str:
+    def _with_open_seed(self, template: dict[str, Any], spec: JobSpec, name: str, seed: str) -> dict[str, Any]:
+        """The template of an instance. It has all params but the seed filled in, so that the queue can do the rest."""
+        kind = self._kinds.by_name[name]
+        unseeded = spec.model_copy(update={"params": spec.params | {seed: f"{{{seed}}}"}})
+        env = {key: text for key, text in JobTexts(unseeded, kind).env(kind.env).items() if seed in names_in(text)}
+        texts = template.get(provenance.TEXTS, {})
+        return template | {
+            "command": self._kinds.command(unseeded, name, {seed: ["1"]}),
+            "outputs": output_paths.outermost(self._kinds.filled(spec.outputs, unseeded, name)),
+            "resume_with": self._kinds.filled(spec.resume_with, unseeded, name),
+            provenance.TEXTS: texts | {"env": env},
+        }
+
+    def _service_key(self, values: Mapping[str, Any], instance: str | None) -> str:
+        if not services.NAME.fullmatch(values["name"] or ""):
+            raise InvalidInput("name", services.NAME_RULE)
+        if instance:
+            return instance
         key = services.key_of(values["user"], values["name"])
         if key in self.service_keys:
             raise InvalidInput("name", f"an earlier job of this batch is already the service {values['name']}")

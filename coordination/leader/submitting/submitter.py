@@ -133,7 +133,14 @@ class Submitter:
             return {}
         kinds, expected = self._leader.kinds, submission.expected_names
         found, warnings = await self._leader.ask(
-            partial(named_files.look_up, named, self._clock.now_ms(), kinds, expected)
+            partial(
+                named_files.look_up,
+                named,
+                self._clock.now_ms(),
+                kinds,
+                expected,
+                awaited=submission.awaited_by_services,
+            )
         )
         submission.steps.warnings += warnings
         return found

@@ -16,6 +16,7 @@ from coordination.errors import Refused
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values import file_times
 from coordination.jobs.values.images import Pin
+from coordination.leader import live_files
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
@@ -24,6 +25,7 @@ from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import AttemptId, ComponentReport, HangReport, SaveReport
+from coordination.leader.live_files import WindowNews
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
 from coordination.leader.snapshots.offers import OfferedSnapshots
@@ -36,6 +38,7 @@ from coordination.queue.tables.attempt_notes import Facts
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.url_pins import UrlPin
+from coordination.queue.versions.published_paths import History
 from coordination.reads.granted import RankInAttempt
 from coordination.scheduling.secret_releases import Recipient
 
@@ -43,7 +46,7 @@ OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
     "rungs", "resume", "image", "url", "resume_checks", "notes", "snapshots",
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
-    "hints", "departure", "components", "edition", "editions",
+    "hints", "departure", "components", "edition", "editions", "window", "published", "publish",
 })  # fmt: skip
 NOT_DEPOSITED = job_warnings.NOT_DEPOSITED(
     "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
@@ -159,6 +162,21 @@ class UntrustedCalls(FileCalls):
     async def editions(self, worker: str, poll: Poll) -> FollowerNews:
         self.check_own(worker)
         return await self.leader.following.news(worker, poll)
+
+    async def window(self, worker: str, job: str, attempt: int, path: str, has: str) -> WindowNews:
+        self.check_own(worker)
+        return await self.leader.live_files.window(worker, job, attempt, path, has)
+
+    async def published(self, worker: str, job: str, attempt: int) -> History:
+        self.check_own(worker)
+        return await self.leader.live_files.history(worker, job, attempt)
+
+    async def publish(self, worker: str, job: str, attempt: int, saves: Sequence[c.SavedPath]) -> live_files.Receipt:
+        self.check_own(worker)
+        roots = [root for saved in saves for root in (saved.root, file_times.root_of(saved.times)) if root]
+        if self._holds((job, attempt)) and (lacking := self._lacking((job, attempt), roots)):
+            raise NotDeposited(lacking)
+        return await self.leader.live_files.publish(worker, job, attempt, saves)
 
     async def hangs(self, worker: str, reports: Sequence[HangReport]) -> list[HangAnswer]:
         self.check_own(worker)

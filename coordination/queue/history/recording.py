@@ -191,6 +191,13 @@ class Recording:
             fields = {"version": spec["published"], "job": item.id, "kind": job.kind}
             self._add_publication(str(spec["publish"]), fields, found, now_ms, is_recurring=place_of(spec) is not None)
 
+    def published_path(self, job: Job, id: str, version: int, now_ms: int) -> None:
+        """For a new version of a running service."""
+        if self.is_on:
+            spec = specs.parsed(self._run("SELECT spec FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0][0])
+            fields = {"version": version, "job": id, "kind": job.kind}
+            self._add_publication(str(spec["publish"]), fields, {}, now_ms, is_recurring=place_of(spec) is not None)
+
     def put(self, command: c.PutFiles, version: int, now_ms: int) -> None:
         """For a new version that is an upload, a loop's state or a cached result. The package of an invite lacks
         `numbers_once`, and is only for admins."""

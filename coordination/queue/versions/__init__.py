@@ -12,7 +12,8 @@ entry. Nothing here is kept in a leader's memory.
 - `tracking` is what it calls when a job of a series, or one with late inputs, is created, claimed or finished.
 - `choosing` chooses inputs such as ``games@last2000``, and `gaps` notices what `keep` has deleted from them.
 - `series` records the jobs and used versions of each series (`coordination.jobs.series`).
-- `serving` lets a service choose its versions again, and copies it for the time of its restart.
+- `following` moves the windows of a running job, and `published_paths` makes versions for a running service.
+- `serving` prepares each start of a service, and copies it for the time of its restart.
 - `replacing` cancels the populator's waiting jobs after a change of the definition.
 
 `coordination.queue.tables.lineage` records what each version was made from.

@@ -52,6 +52,11 @@ def late_inputs(spec: Mapping[str, Any]) -> dict[str, Input]:
     return {path: given for path, given in spec.get("inputs", {}).items() if "choice" in given}
 
 
+def unchosen(given: Input) -> Input:
+    """A late input without the versions that were chosen for it."""
+    return Input(name=given["name"], version=0, choice=given["choice"])
+
+
 def select(run: RunStatement, name: str, form: str, now_ms: int, used: int = 0) -> list[int]:
     """The versions that a form stands for now, oldest first. `used` is the last version that ``@new`` leaves out."""
     if form == choices.NEW:

@@ -1,4 +1,4 @@
-"""Makes versions, from the outputs of jobs, reused steps and loops, and from uploads.
+"""Makes versions, from the outputs of jobs, services (`published_paths`), reused steps and loops, and from uploads.
 
 The invariant: `make_version` makes every version, and only from a whole result that has passed its gate. A job's
 publication is part of the entry that completes it, so it happens exactly once, and before any dependent starts.
@@ -46,7 +46,7 @@ class Withheld(Exception):
 
 
 class Maker(NamedTuple):
-    """A successful job, with what its gate judges."""
+    """A successful job or a running service, with what its gate judges."""
 
     id: str
     seq: int
@@ -111,7 +111,7 @@ def _check_gate(run: RunStatement, maker: Maker, name: str, newest: Version) -> 
     if "component" in maker.spec:  # the others may have started after it
         descent.note_job(run, maker.seq, maker.spec)
     if stale := stale_starts.why_stale(run, maker.seq, maker.kind, maker.spec, name, newest):
-        if maker.spec.get(RECURRING):
+        if maker.spec.get(RECURRING) or "service" in maker.spec:
             raise Withheld("stale", stale)
         raise Failed(f"{stale}; its outputs are kept, and p2pctl fetch {maker.id} gets them")
     if unmet:
@@ -167,7 +167,7 @@ def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, 
         tree=partial(whole_outputs, left, are_optional=gate == publish_if.HAS_OUTPUTS),
         times=Outputs.times_in(left.outputs or b"{}"),
         kind=newest.kind,
-        tags=tags_of(job, item),
+        tags=tags_of(job, item.id, item.attempt),
         copies=newest.copies,
         maker=Maker(item.id, seq, kind, job, gate, item.result, item.metrics),
         **job["publisher"],
@@ -226,9 +226,9 @@ def whole_outputs(item: c.AttemptDone, *, are_optional: bool) -> Outputs:
     raise Failed(problem)
 
 
-def tags_of(job: StoredSpec, item: c.AttemptDone) -> tuple[str, ...]:
+def tags_of(job: StoredSpec, id: str, attempt: int) -> tuple[str, ...]:
     mark = job.get(origins.ATTEMPTS)
-    return (f"job-{item.id}", origins.TAG) if mark and mark["last"] == item.attempt else (f"job-{item.id}",)
+    return (f"job-{id}", origins.TAG) if mark and mark["last"] == attempt else (f"job-{id}",)
 
 
 def as_failed(item: c.AttemptDone, name: str, problem: Exception) -> c.AttemptDone:

@@ -23,7 +23,6 @@ from coordination.errors import Refused
 from coordination.jobs.series import MARK
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
-from coordination.jobs.values.services import UNLIMITED
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
@@ -63,10 +62,6 @@ _PUBLISHES_WITH_OLD_CODE = (
     "j.seq IN (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '') "
     f"AND {_SPEC} ->> 'publish' IN (SELECT value FROM json_each(?)) AND {_SPEC} ->> '$.{MARK}.definition' <> "
     "coalesce((SELECT digest FROM streaks WHERE type = 'kind' AND name = j.kind), '')"
-)
-_SERVICES = (
-    "SELECT seq, id, spec FROM tracked_jobs t CROSS JOIN jobs USING (seq) "
-    f"WHERE t.outcome = '' AND max_attempts = {UNLIMITED} ORDER BY seq"
 )
 _PINNED = f"SELECT version FROM version_holds WHERE name = ? AND tag = '{PIN}' AND version BETWEEN ? AND ? ORDER BY 1"
 # Its @new was chosen while one of these versions was withdrawn, so its completion would skip that version.
@@ -131,9 +126,16 @@ class RollBack:
         self._withdrawn = sorted(found for found in self._beyond if self._may_change[found[0]])
         self._restored = {found: cut for found, cut in self._restored.items() if self._may_change[found[0]]}
         self._emptied = self._emptied_names()
+        self._services = serving.unfinished(run)
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
         self._spared = [job.id for job in readers if command.only_own and job.user != command.user]
+        self._spoiled = set[int]()
+        for seq, id, spec in self._reached_learners():
+            if not command.only_own or spec.get("user") == command.user:
+                self._spoiled.add(seq)
+            elif id not in self._spared:
+                self._spared.append(id)
         withdrawn = {found: self._beyond[found] for found in self._withdrawn}
         self._rewinding = Rewinding(run, self._rules, (name, version), withdrawn, self._restored)
 
@@ -219,9 +221,14 @@ class RollBack:
             found.update(job for job in self._jobs_and_arrays("grp = ?", (group,)) if job.is_recurring)
         arrays = {job.id for job in found}
         found = {job for job in found if job.id.rpartition(".")[0] not in arrays}
-        services = self._run(_SERVICES, ()).fetchall() if found else ()
-        renewable = {seq for seq, _, spec in services if self._is_renewable(specs.parsed(spec))}
+        renewable = {seq for seq, _, spec in self._services if self._is_renewable(spec)}
         return sorted((job for job in found if job.seq not in renewable), reverse=True)
+
+    def _reached_learners(self) -> Iterator[tuple[int, str, specs.StoredSpec]]:
+        """The services that have followed or published something that this roll-back takes."""
+        for seq, id, spec in self._services:
+            if serving.learns(spec) and any(cut.takes(descent.of_job(self._run, seq).highest) for cut in self._cuts):
+                yield seq, id, spec
 
     def _is_renewable(self, service: specs.StoredSpec) -> bool:
         """Whether a restart leaves a service with nothing that descends from a withdrawn version, but its own files."""
@@ -232,10 +239,10 @@ class RollBack:
         """See `coordination.leader.service_updates`."""
         withdrawn, cancelled = by_name(self._withdrawn), {job.seq for job in self.cancelled}
         found = []
-        for seq, id, spec in self._run(_SERVICES, ()).fetchall():
-            read = self._run("SELECT name, first, last FROM readings WHERE seq = ?", (seq,)).fetchall()
+        for seq, id, spec in self._services:
+            read = [(given["name"], *span) for given in serving.fixed_inputs(spec) for span in descent.ranges_of(given)]
             has_withdrawn = any(first <= n <= last for name, first, last in read for n in withdrawn.get(name, ()))
-            if has_withdrawn and seq not in cancelled and serving.STANDS_IN_FOR not in specs.parsed(spec):
+            if (has_withdrawn or seq in self._spoiled) and seq not in cancelled and serving.STANDS_IN_FOR not in spec:
                 found.append(id)
         return found
 
@@ -289,6 +296,7 @@ class RollBack:
             _withdraw(run, found, series_of(run, found, "lineage"), n, now_ms)
         for found in self._restored:
             _restore(run, files, found)
+        serving.mark_spoiled(run, self._command.user if self._command.only_own else None)
 
 
 def _withdraw(run: RunStatement, version: VersionId, key: str, cut: int, now_ms: int) -> None:
@@ -336,6 +344,7 @@ def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Ref
     dropped = files.drop(command)
     if command.by_hand and not isinstance(dropped, Refused) and version == newest > 0 and not command.alone:
         descent.add_cut(run, Cut(0, name, version - 1))
+        serving.mark_spoiled(run, command.user if command.only_own else None)
     return dropped
 
 

@@ -2,6 +2,9 @@
 
 A job keeps the versions that its first attempt got, because its work must fit together. A service has no result, so
 each of its attempts chooses again. A *stand-in* is a second job that takes its connections meanwhile.
+
+A service that follows or publishes a name carries what it has learned in its own files. A roll-back that reaches it
+marks it as *spoiled*, and its next attempt starts without those files.
 """
 
 from __future__ import annotations
@@ -10,22 +13,43 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from coordination.jobs.provenance import INDIRECT
+from coordination.jobs.grids import fill
+from coordination.jobs.lane import INSTANCE_OF
+from coordination.jobs.provenance import INDIRECT, TEMPLATE, TEXTS
 from coordination.jobs.records import Input
-from coordination.jobs.series import MARK
+from coordination.jobs.sealing import with_texts
+from coordination.jobs.series import MARK, STARTS
 from coordination.jobs.spelling import RECURRING
-from coordination.jobs.values import services
+from coordination.jobs.values import choices, services
 from coordination.queue import specs
 from coordination.queue.commands import NewJob, StartStandIn
 from coordination.queue.rows import RunStatement
+from coordination.queue.specs import StoredSpec
+from coordination.queue.versions import choosing, descent, keep_rules
 from coordination.queue.versions.choosing import late_inputs
+from coordination.queue.versions.following import followed_inputs
 
 STANDS_IN_FOR: Final = "stands_in_for"
+SPOILED_BY: Final = "spoiled_by"  # the withdrawn version from which its files descend
+WAITS_FOR = "it waits for the first version of "  # starts the reason for its state
+LONGEST_WAIT_MS = 86_400_000  # the leader ends the wait when there is a version
+_ABOUT_SAVED_FILES = ("resumed", "checkpointed", "passed_over", "fallback")
 # Keys of a spec that describe the past or the relations of one job.
 _NOT_COPIED = (
-    MARK, RECURRING, specs.AWAITS, "depends_on", "depends_on_list", "notify", "rerun_of", "started_under", "resumed",
-    "uncounted", "checkpointed", "passed_over", "fallback", "untrusted_attempts",
+    MARK, RECURRING, specs.AWAITS, "depends_on", "depends_on_list", "notify", "rerun_of", "started_under",
+    "uncounted", "untrusted_attempts", SPOILED_BY, *_ABOUT_SAVED_FILES,
 )  # fmt: skip
+_UNFINISHED = (
+    "SELECT seq, id, spec FROM jobs INDEXED BY jobs_unique WHERE unique_key IS NOT NULL "
+    "AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
+    "AND unique_key >= ?1 AND unique_key < ?1 || char(1114111) ORDER BY seq"
+)
+# It may rightly publish the same again, as a repeated training does.
+_FORGET_WITHDRAWN = (
+    "UPDATE published_paths AS p SET root = '', content = '' WHERE seq = ? "
+    "AND (version = 0 OR EXISTS (SELECT 1 FROM dropped_versions WHERE name = p.name AND version = p.version))"
+)
+_SEEDS_USED = "SELECT sum(n) FROM totals WHERE kind IN (SELECT value FROM json_each(?)) AND what IN ('submitted', ?)"
 _JOB = (
     "SELECT kind, grp, priority, (SELECT requires FROM shapes s WHERE s.shape = j.shape), backoff_ms, timeout_ms, spec "
     "FROM jobs j WHERE seq = ?"
@@ -36,18 +60,90 @@ _OWN_FILES = (
 )
 
 
+class NoVersionYet(Exception):
+    """A service must wait for the first version of an input. The message is the reason for its state."""
+
+
 def unchosen_inputs(spec: Mapping[str, Any]) -> dict[str, Input]:
-    """All inputs of a spec, without the versions that were chosen for the late ones."""
-    late = {
-        path: Input(name=given["name"], version=0, choice=given["choice"]) for path, given in late_inputs(spec).items()
+    """All inputs of a spec, without the versions of those that each attempt chooses again."""
+    again = late_inputs(spec) if "service" in spec else followed_inputs(spec)
+    return {**spec.get("inputs", {}), **{path: choosing.unchosen(given) for path, given in again.items()}}
+
+
+def fixed_inputs(service: StoredSpec) -> list[Input]:
+    """The late inputs that its last attempt has got, and that only a restart changes."""
+    late = late_inputs(service).items()
+    return [given for path, given in late if "count" in given and path not in service.get("follow", ())]
+
+
+def awaited_name(run: RunStatement, service: StoredSpec) -> str:
+    """A name without whose first version the service cannot start, or ""."""
+    inputs = (f"{given['name']}@{given['choice']}" for given in late_inputs(service).values())
+    names = (text.partition("@")[0] for text in services.awaited(inputs, service.get("publish")))
+    return next((name for name in names if not choosing.select(run, name, choices.LATEST, 0)), "")
+
+
+def new_seed(run: RunStatement, kind: str, instance: StoredSpec) -> dict[str, Any]:
+    """The changes to the spec of an instance that is about to start. With its old seed, it would repeat its work. The
+    queue's totals must be up to date."""
+    if (param := instance[MARK].get("seed")) is None:
+        return {}
+    run("INSERT INTO totals VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET n = n + 1", (kind, STARTS))
+    names = json.dumps(keep_rules.all_names(keep_rules.former_names(run), kind))
+    ((seed,),) = run(_SEEDS_USED, (names, STARTS)).fetchall()
+    template: Mapping[str, Any] = instance[TEMPLATE]
+    filled = with_texts(template, lambda text: fill(text, {param: str(seed)}))
+    return {
+        "params": instance["params"] | {param: seed},
+        "command": filled["command"],
+        "env": instance.get("env", {}) | filled[TEXTS]["env"] or None,
+        "output_paths": filled["outputs"] or None,
+        "resume_with": filled["resume_with"] or None,
     }
-    return {**spec.get("inputs", {}), **late}
+
+
+def learns(spec: StoredSpec) -> bool:
+    """Whether a roll-back can spoil this service."""
+    return "publish" in spec or bool(followed_inputs(spec))
+
+
+def unfinished(run: RunStatement) -> list[tuple[int, str, StoredSpec]]:
+    """The number, id and spec of each unfinished service."""
+    rows = run(_UNFINISHED, (services.KEY_PREFIX, services.UNLIMITED)).fetchall()
+    return [(seq, id, specs.parsed(spec)) for seq, id, spec in rows]
+
+
+def mark_spoiled(run: RunStatement, user: str | None) -> None:
+    """For the services that a new cut has reached. With a `user`, those of others keep running, but publish nothing."""
+    for seq, _, spec in unfinished(run):
+        if learns(spec) and user in (None, spec.get("user")):
+            ancestors = descent.of_job(run, seq)
+            if cut := descent.first_cut(run, ancestors):
+                _change(run, seq, {SPOILED_BY: f"{cut.name}@{ancestors.highest[cut.name]}"})
+
+
+def start_afresh(run: RunStatement, seq: int) -> bytes:
+    """Forgets all that the earlier attempts of a spoiled service have left or read. Returns its new spec."""
+    for table in ("snapshots", "snapshot_trees", "saved_files", "job_descent"):
+        run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - constants
+    run(_FORGET_WITHDRAWN, (seq,))
+    run("UPDATE jobs SET checkpoint = NULL WHERE seq = ?", (seq,))
+    stored = _change(run, seq, dict.fromkeys((SPOILED_BY, *_ABOUT_SAVED_FILES)))
+    descent.note_job(run, seq, (spec := specs.parsed(stored)) | {"inputs": unchosen_inputs(spec)})
+    return stored
+
+
+def _change(run: RunStatement, seq: int, changes: Mapping[str, Any]) -> bytes:
+    changed = specs.changed(run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchall()[0][0], changes)
+    run("UPDATE jobs SET spec = ? WHERE seq = ?", (changed, seq))
+    return changed
 
 
 def stand_in_for(run: RunStatement, seq: int, command: StartStandIn) -> NewJob:
     """A copy of service number `seq`. It ignores `no_retry_exit_codes`, so that it stays as a sign of a bad model."""
     ((kind, group, priority, requires, backoff_ms, timeout_ms, stored),) = run(_JOB, (seq,)).fetchall()
     spec, lane = specs.parsed(stored), json.loads(requires)
+    lane.pop(INSTANCE_OF, None)
     if command.not_on:
         lane["not_nodes"] = sorted({*lane.get("not_nodes", ()), command.not_on})
     changes = dict.fromkeys(_NOT_COPIED) | {

@@ -1,4 +1,4 @@
-"""Follows the jobs that belong to a series or choose their inputs late, through the table ``tracked_jobs``.
+"""Follows the jobs of series, those with late inputs and services that publish, in the table ``tracked_jobs``.
 
 Other jobs pay for a search of their spec when they are created, and for a lookup in `unfinished` at each transition.
 """
@@ -34,7 +34,7 @@ class NotDue(Exception):
 
 def may_be_tracked(spec: bytes) -> bool:
     """Saves parsing the specs of other jobs."""
-    return b'"series":{' in spec or b'"choice":"' in spec
+    return b'"series":{' in spec or b'"choice":"' in spec or (b'"service":' in spec and b'"publish":' in spec)
 
 
 class Tracking:
@@ -48,7 +48,7 @@ class Tracking:
 
     def created(self, seq: int, job: NewJob, is_cancelled: bool, now_ms: int) -> None:
         spec = specs.parsed(job.spec)
-        if MARK not in spec and not choosing.late_inputs(spec):
+        if MARK not in spec and not choosing.late_inputs(spec) and not ("service" in spec and "publish" in spec):
             return
         mark = place_of(spec)
         if mark is not None:
@@ -69,12 +69,16 @@ class Tracking:
         choosing.protect(self._run, seq, choosing.late_inputs(spec).values(), with_trees=False)
 
     def prepare(self, seq: int, kind: str, now_ms: int, *, with_descent: bool) -> dict[str, Window]:
-        """Chooses the inputs of a job that is about to be claimed, unless an earlier attempt has and it is no service.
-        Returns its windows by path. Raises Gone or NotDue, and then changes nothing. `with_descent` is
+        """Chooses the inputs of a job that is about to be claimed, unless an earlier attempt has, and they are neither
+        followed nor a service's. Returns its windows by path. Raises Gone, NotDue or NoVersionYet. `with_descent` is
         `Names.is_upgraded`."""
         stored = self._spec(seq)
         spec = specs.parsed(stored)
-        if chooses_again := with_descent and "service" in spec:
+        if with_descent and "service" in spec and (name := serving.awaited_name(self._run, spec)):
+            raise serving.NoVersionYet(serving.WAITS_FOR + name)
+        if serving.SPOILED_BY in spec:
+            spec = specs.parsed(stored := serving.start_afresh(self._run, seq))
+        if chooses_again := with_descent and ("service" in spec or "follow" in spec):
             spec["inputs"] = serving.unchosen_inputs(spec)
         mark = spec.get(MARK)
         changes: dict[str, Any] = {}
@@ -99,6 +103,8 @@ class Tracking:
             if chooses_again:
                 choosing.release(self._run, seq)
             choosing.protect(self._run, seq, (choice.input for choice in chosen.values()), with_trees=True)
+        if mark is not None:
+            changes |= serving.new_seed(self._run, kind, spec)
         if changes:
             self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
         if chosen and with_descent:

@@ -95,5 +95,5 @@ export function attemptOf(job) {
 
 /** Empty unless the job is a service and the record came from the leader. */
 export function readiness({ ready, ready_port: port, why_not_ready: why }) {
-  return ready === undefined ? "" : ready ? `ready on port ${port}` : `not ready: ${why}`;
+  return ready === undefined ? "" : ready ? `ready${port ? ` on port ${port}` : ""}` : `not ready: ${why}`;
 }

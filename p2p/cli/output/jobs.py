@@ -147,7 +147,9 @@ def _ready(record: AnyRecord) -> str:
     """The readiness of a running service. Otherwise empty."""
     if "ready" not in record or record["state"] != "running":
         return ""
-    return f"ready on port {record['ready_port']}" if record["ready"] else f"not ready: {why_not_ready(record)}"
+    if not record["ready"]:
+        return f"not ready: {why_not_ready(record)}"
+    return f"ready on port {record['ready_port']}" if record["ready_port"] else "ready"
 
 
 def why_not_ready(record: AnyRecord) -> str:
@@ -160,6 +162,8 @@ def _service(record: AnyRecord) -> str:
         return ""
     if outcome.is_over(record):
         return "stopped"
+    if record.get("ready") and not record["ready_port"]:
+        return "ready"
     owner = f"{record['user']}/" if record.get("share") and record["user"] else ""
     return f"{_ready(record) or 'not ready'}; p2pctl jobs port-forward {owner}{record['name']}"
 

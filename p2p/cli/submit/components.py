@@ -56,6 +56,8 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Job
     try:
         read(written, beside, settings)
         fields = settings.fields = normalized(settings.fields)
+        if any("@" not in text for text in fields.get("follow", {}).values()):
+            raise BadKey("follow", "names a component, so it belongs to one of the others under `components`")
         for key in fields.keys() & {"array", "grid"}:
             raise BadKey(key, "is not possible with components; `count` gives a component copies")
         if any(dep.partition(":")[0] in names for dep in fields.get("depends_on", ())):
@@ -70,10 +72,20 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Job
 def _with_own_keys(top: JobSettings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> JobSettings:
     for key in written.keys() & _MISTAKEN:
         raise BadKey(key, f"did you mean `{_MISTAKEN[key]}`?")
-    own = _read({key: value for key, value in written.items() if key not in OF_COMPONENT}, beside, names)
+    keys = {key: value for key, value in written.items() if key not in OF_COMPONENT}
+    if windows := _followed(written, of_names=True):
+        keys["follow"] = windows
+    own = _read(keys, beside, names)
     if own.fields.get("no-cwd") or own.fields.get("cwd", "").startswith(("/", "~")):
         top.fields.pop("working_dir", None)
     return top.changed_by(own)
+
+
+def _followed(written: Mapping[str, Any], *, of_names: bool) -> dict[str, Any]:
+    """The part of a component's `follow` that has windows of named files, or else the part that has components."""
+    if not isinstance(follow := written.get("follow") or {}, dict):
+        raise BadKey("follow", "maps a folder to a component or a window, such as follow: {models: learner}")
+    return {path: source for path, source in follow.items() if ("@" in str(source)) == of_names}
 
 
 def _add_role(settings: JobSettings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
@@ -84,8 +96,8 @@ def _add_role(settings: JobSettings, name: str, written: Mapping[str, Any], *, o
         raise BadKey("count", "must be a whole number, at least 1")
     for key in role.keys() & {"ports", "needs"}:
         role[key] = role[key] if isinstance(role[key], list) else str(role[key]).replace(",", " ").split()
-    if not isinstance(role.get("follow", {}), dict):
-        raise BadKey("follow", "maps a folder to a component, such as follow: {models: learner}")
+    if "follow" in role:
+        role["follow"] = _followed(written, of_names=False)
     field = settings.fields["component"] = {"of": of} if of else {}
     for key, value in {"name": name, **role}.items():  # one at a time, so that an error has its key
         try:

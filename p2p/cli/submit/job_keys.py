@@ -31,7 +31,7 @@ from p2p.system.errors import Usage
 FREE = "x-"  # keys with this prefix are ignored; authors use them for anchors and notes
 NEGATED = {"no-folder": "folder", "not-preemptible": "preemptible"}
 # The keys that only a component has, each with what a job without components has instead.
-OF_COMPONENT = {"count": "array", "ports": "port", "needs": "depends_on", "follow": "from", "reconnects": ""}
+OF_COMPONENT = {"count": "array", "ports": "port", "needs": "depends_on", "follow": "follow", "reconnects": ""}
 _FIELD_NAMES = frozenset(JobSpec.model_fields) - {"component"}  # a file has `components` instead
 _SHELL = re.compile(
     r"[|&;<>()$`*?\[~]|^\w+=|(?:^|\s)#|^(?:cd|exec|exit|export|set|source|ulimit|umask|unset|eval|[.!:])(?:\s|$)"

@@ -1,4 +1,4 @@
-"""Forwards local connections to a service, on whichever node it is ready."""
+"""Forwards local connections to a service, on whichever node it is ready. Its replicas take turns."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import socket
 import threading
 import time
 from collections.abc import Callable
+from itertools import count
 
 from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, as_record
+from coordination.jobs.values.services import NO_PORT
 from p2p.cli.client import CliClient
 from p2p.cli.output.jobs import why_not_ready
 from p2p.cli.port_forward import accept, has_hung_up, relay
@@ -28,7 +30,8 @@ class ServiceForward:
         self._client, self._path, self._port, self._say = client, path, port, say
         self._lock = threading.Lock()
         self._read_at = float("-inf")
-        self._target: JobPort | None = None  # while it is ready
+        self._targets: list[JobPort] = []  # where it is ready
+        self._turns = count()
         self._running: set[tuple[str, int]] = set()  # the job and attempt of each instance, ready or not
         self._problem = ""
         self._open: dict[socket.socket, tuple[JobPort, Callable[[], None]]] = {}  # each with a function that aborts it
@@ -89,22 +92,27 @@ class ServiceForward:
                     if isinstance(error, CommandFailed) and error.status in (404, *NOT_ALLOWED):
                         if must_exist:
                             raise
-                        self._target, self._running = None, set()
+                        self._targets, self._running = [], set()
                     self._report(error.sentence)
                 self._read_at = time.monotonic()
-            return self._target
+            return self._targets[next(self._turns) % len(self._targets)] if self._targets else None
 
     def _note(self, record: AnyRecord) -> None:
-        stand_in = record.get("stand_in")
+        stand_in, replicas = record.get("stand_in"), record.get("replicas", [])
         running = {(record["id"], record["attempt"])} if record["state"] == "running" else set()
-        self._running = running | ({(stand_in["id"], stand_in["attempt"])} if stand_in else set())
+        self._running = running | {(other["id"], other["attempt"]) for other in (stand_in, *replicas) if other}
+        ready = [other for other in replicas if other["ready_port"]]
+        self._targets = []
         if record.get("ready") and (worker := record["worker"]) and (port := self._port or record["ready_port"]):
-            self._target = JobPort(worker, record["id"], record["attempt"], port)
-        elif stand_in and (port := stand_in["ready_port"]):
-            self._target = JobPort(stand_in["worker"], stand_in["id"], stand_in["attempt"], self._port or port)
-        else:
-            self._target = None
-            self._report(f"the service {record['name']} is not ready: {why_not_ready(record)}", record["state"])
+            self._targets.append(JobPort(worker, record["id"], record["attempt"], port))
+        elif stand_in and stand_in["ready_port"]:
+            ready.append(stand_in)
+        for other in ready:
+            port = self._port or other["ready_port"] or 0
+            self._targets.append(JobPort(other["worker"], other["id"], other["attempt"], port))
+        if not self._targets:
+            why = NO_PORT if record.get("ready") else why_not_ready(record)
+            self._report(f"the service {record['name']} is not ready: {why}", record["state"])
 
     def _report(self, problem: str, state: str = "running") -> None:
         """Prints each problem once. The reason why a job waits changes every second, so its state stands for it."""

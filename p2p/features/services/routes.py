@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NotRequired
 from urllib.parse import urlencode
 
@@ -14,6 +14,8 @@ from yarl import URL
 
 from coordination.access.callers import CALLER
 from coordination.errors import CoordinationError, Refused
+from coordination.jobs import instances
+from coordination.jobs.features import CURRENT_NODE
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord, StandIn
 from coordination.jobs.values import services
@@ -21,6 +23,7 @@ from coordination.jobs.values.services import Readiness, ServiceProbe
 from coordination.leader import service_updates
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease
+from coordination.reads.served_models import ServiceInstance
 from p2p.api.routes.jobs.ports import local_ports
 from p2p.api.routes.jobs.processes import AttemptLocation, ask_its_node
 from p2p.api.server.bodies import check_query, query_int
@@ -48,13 +51,21 @@ class _Probed(TypedDict):
 @routes.get("/services/{name}", Policy(VIEWER))
 @operation("getService", fresh(), query=(USER, *FRESHNESS), path=NAME, problems=(404,))
 async def service(request: web.Request) -> Json[JobRecord]:
-    """Returns the unfinished service with this name. Each user has their own names."""
+    """Returns the unfinished service with this name. Each user has their own names, and the instances of a kind
+    share theirs. For those, it returns one that is ready, and lists the others."""
     node_context, name, user = context(request), request.match_info["name"], USER.of(request)
     as_of = await node_context.read_point(request)
     is_valid = services.NAME.fullmatch(name) is not None
     by_user = await node_context.dispatcher.ask(lambda reader: reader.services_named(name)) if is_valid else {}
     # Another user's service is never a fallback, because it would receive the caller's requests.
     id = by_user.get(user) if user is not None else by_user.get(CALLER.get().name) or by_user.get(None)
+    known = await service_updates.instances(node_context.dispatcher)
+    of_kind = [one for one in known if one.key.startswith(instances.PREFIX) and one.spec.get("name") == name]
+    of_kind = of_kind if id is None and user in (None, "populator") else []
+    if of_kind:
+        id = min(
+            of_kind, key=lambda one: (_ready_port(node_context.dispatcher, one) is None, one.state != "running")
+        ).id
     if id is None:
         others = [f"{owner}/{name}" for owner in by_user if owner is not None]
         hint = f"; other users have {shortened_list(others)}" if others else ""
@@ -62,27 +73,46 @@ async def service(request: web.Request) -> Json[JobRecord]:
     record = await node_context.operations.job(id)
     assert "service" in record, "a service is no array"
     record["as_of"] = as_of
-    await _add_stand_in(node_context.dispatcher, record)
+    _add_others(node_context.dispatcher, record, known, {one.id for one in of_kind} - {id})
     return answer(request, record, as_of=as_of)
 
 
-async def _add_stand_in(dispatcher: Dispatcher, record: JobRecord) -> None:
+def _add_others(
+    dispatcher: Dispatcher, record: JobRecord, known: Sequence[ServiceInstance], replicas: Collection[str]
+) -> None:
     """Also keeps connections from a withdrawn model, without waiting for the leader's next turn."""
-    for instance in await service_updates.instances(dispatcher):
+    for instance in known:
         if instance.id == record["id"] and instance.withdrawn and record.get("ready"):
             record |= {"ready": False, "ready_port": None, "why_not_ready": f"{instance.withdrawn} was withdrawn"}
-        if instance.stands_in_for == record["id"] and (lease := service_updates.lease_of(dispatcher, instance)):
-            port = None if instance.withdrawn else lease.readiness_now().port
-            record["stand_in"] = StandIn(id=lease.job, attempt=lease.attempt, worker=lease.worker, ready_port=port)
+        if (lease := service_updates.lease_of(dispatcher, instance)) is None:
+            continue
+        port = _ready_port(dispatcher, instance)
+        other = StandIn(id=lease.job, attempt=lease.attempt, worker=lease.worker, ready_port=port)
+        if instance.stands_in_for == record["id"]:
+            record["stand_in"] = other
+        elif (instance.stands_in_for or instance.id) in replicas:
+            record.setdefault("replicas", []).append(other)
+
+
+def _ready_port(dispatcher: Dispatcher, instance: ServiceInstance) -> int | None:
+    lease = service_updates.lease_of(dispatcher, instance)
+    return None if lease is None or instance.withdrawn else lease.readiness_now().port
 
 
 async def probe(node_context: Context, lease: Lease) -> Readiness:
     """Has the node of a service's attempt probe it."""
     assert lease.probe is not None
+    is_current = CURRENT_NODE in node_context.dispatcher.rounds.features_of(lease.worker)
     try:
         if lease.worker == node_context.settings.node_id:
             return await probe_here(node_context, lease.job, lease.attempt, lease.probe)
-        query = urlencode({name: value for name, value in lease.probe._asdict().items() if value is not None})
+        port, path, named = lease.probe
+        asked = {
+            "port": port,
+            "path": path,
+            "named": ",".join(map(str, sorted(named))) if is_current and not port else None,
+        }
+        query = urlencode({name: value for name, value in asked.items() if value})
         running = AttemptLocation(lease.job, lease.attempt, lease.worker)
         found = await ask_its_node(node_context, running, "ready", f"?{query}", _Probed)
         return Readiness(found["port"], found["problem"], found.get("connections", 0))
@@ -92,12 +122,13 @@ async def probe(node_context: Context, lease: Lease) -> Readiness:
 
 @routes.get("/peer/ready/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def probe_for_leader(request: web.Request) -> web.Response:
-    """Probes a local attempt of a service, on ?port= and with ?path=."""
-    check_query(request, "port", "path")
+    """Probes a local attempt of a service, on ?port= or one of ?named=, and with ?path=."""
+    check_query(request, "port", "path", "named")
     job, attempt, path = request.match_info["job"], int(request.match_info["attempt"]), request.query.get("path")
     if path is not None and not services.READY_PATH.fullmatch(path):
         raise ProblemError(400, "is not the path of a URL", field="path")
-    wanted = ServiceProbe(query_int(request, "port", least=1, most=65_535), path)
+    named = services.named_ports({"command": [request.query.get("named", "")]})
+    wanted = ServiceProbe(query_int(request, "port", least=1, most=65_535), path, named)
     return answer(request, (await probe_here(context(request), job, attempt, wanted))._asdict())
 
 
@@ -111,14 +142,16 @@ async def readiness(probe: ServiceProbe, ports: Sequence[Port]) -> Readiness:
     """Probes a service that listens on these ports. It connects to no other port, and follows no redirect."""
     by_number = {listener.port: listener for listener in ports}
     known = ", ".join(map(str, list(by_number)[:MOST_NAMED]))
-    if probe.port is None and len(by_number) > 1:
-        return Readiness(problem=f"it listens on several ports ({known}); submit it with --port")
-    port = by_number.get(probe.port or next(iter(by_number), 0))
+    likely = by_number.keys() & probe.named or by_number.keys()
+    if probe.port is None and len(likely) > 1:
+        remedy = "name the right one in its command, or submit it with --port"
+        return Readiness(problem=f"it listens on several ports ({known}); {remedy}")
+    port = by_number.get(probe.port or next(iter(likely), 0))
     if port is None:
-        what = f"port {probe.port}{f', but on {known}' if known else ''}" if probe.port else "any port"
-        return Readiness(problem=f"it does not listen on {what}")
-    problem = None if probe.path is None else await _problem(port, probe.path)
-    return Readiness(port.port) if problem is None else Readiness(problem=f"GET {probe.path} {problem}")
+        problem = f"it does not listen on port {probe.port}{f', but on {known}' if known else ''}"
+        return Readiness(problem=problem if probe.port else services.NO_PORT)
+    failure = None if probe.path is None else await _problem(port, probe.path)
+    return Readiness(port.port) if failure is None else Readiness(problem=f"GET {probe.path} {failure}")
 
 
 async def _problem(port: Port, path: str) -> str | None:

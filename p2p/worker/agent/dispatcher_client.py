@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.values.images import Pin
+from coordination.leader import live_files
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import following, readiness
@@ -45,8 +46,9 @@ from coordination.leader.route_checks import ProbeListener, ProbeResult, RoutePr
 from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
-from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
+from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SavedPath, SpareSnapshot
 from coordination.queue.tables.url_pins import UrlPin
+from coordination.queue.versions.published_paths import History, Outcome
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.retries import STEADY
@@ -494,6 +496,25 @@ class DispatcherClient:
         lambda d: d.following.news,
         _fields(worker=str, poll=_row(following.Poll, str, int, str, _decode_serials, _each(str))),
         _record(following.FollowerNews, "offers", offers=_each(_EDITION), newer=list, late=list, must_wait=bool),
+    )
+
+    window = SlowCall(
+        "window",
+        lambda d: d.live_files.window,
+        _fields(worker=str, job=str, attempt=int, path=str, has=str),
+        _record(live_files.WindowNews, "lacking", versions=str, lacking=_each(tuple)),
+    )
+    published_paths = DispatcherCall(
+        "published",
+        lambda d: d.live_files.history,
+        _fields(worker=str, job=str, attempt=int),
+        _record(History, "saves", saves=_each(tuple), forgotten_ns=int),
+    )
+    publish = SlowCall(
+        "publish",
+        lambda d: d.live_files.publish,
+        _fields(worker=str, job=str, attempt=int, saves=_each(_row(SavedPath))),
+        _record(live_files.Receipt, "outcomes", outcomes=_each(_row(Outcome)), keep=int, pause=str),
     )
 
     report_files = VitalCall(

@@ -10,7 +10,7 @@ from coordination.jobs.records import ArrayPlace, Member, SavedTree
 from coordination.jobs.spelling import Spelling
 from coordination.jobs.stored import SentFields
 from coordination.jobs.values.kept_paths import WRITTEN, Kept
-from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, folder_of, outermost
 from coordination.jobs.values.sources import is_in_place
 from coordination.queue.failed_attempts import FailedAttempt
 
@@ -106,6 +106,7 @@ class ClaimedSpec(SentFields):
     confined_because: str = ""  # any reason besides its owner's role; it then cannot use the cluster
     recurring: bool = False  # the populator, a loop or a schedule has submitted it, from jobs.yaml
     kept: Kept | None = None  # with `WRITTEN`, its `output_paths` here are the whole directory
+    published: Sequence[str] = ()  # the outputs of a service with `publish`; its `output_paths` here have no wildcards
     stored_urls: Mapping[str, str] = MappingProxyType({})  # as the leader knows its URL inputs; see `unsealing`
     # Only with a claim:
     gang: Gang | None = None
@@ -127,6 +128,8 @@ class ClaimedSpec(SentFields):
         self.__dict__ = {key: value for key, value in sent.items() if value is not None}
         if self.kept == WRITTEN:
             self.output_paths = [WHOLE_DIRECTORY, *(path for path in self.output_paths if path.startswith("/"))]
+        if self.service and self.publish:
+            self.published, self.output_paths = self.output_paths, outermost(map(folder_of, self.output_paths))
         if sources := sent.get("from"):
             self.sources = sources
             self.inputs = {**self.inputs, **{path: source for path, source in sources.items() if not is_in_place(path)}}
@@ -170,7 +173,9 @@ class ClaimedSpec(SentFields):
     def is_like_shell(self) -> bool:
         """Whether its user expects the job's files to come back, as with ``p2pctl run``."""
         has_project = self.project or WHOLE_DIRECTORY in self.output_paths
-        return bool(self.working_dir and self.output_paths and has_project) and not self.keeps_written
+        return bool(self.working_dir and self.output_paths and has_project) and not (
+            self.keeps_written or self.published
+        )
 
     @property
     def spelling(self) -> Spelling:

@@ -89,8 +89,8 @@ class ImageRemarks:
 
 @dataclass(slots=True)
 class FollowingNotes:
-    """The problems of the folders that a component follows. Only `p2p.features.components.delivery.followers` writes
-    it. `last_checks` has one entry for each folder whose follower has started."""
+    """The problems of the folders that a job follows, and under "" those of a service's publications.
+    `last_checks` has one entry for each folder whose follower has started."""
 
     warnings: dict[str, list[JobWarning]] = field(default_factory=dict)  # by folder; heartbeats show them
     last_checks: list[Callable[[], list[JobWarning]]] = field(default_factory=list)  # called after its exit; they block

@@ -6,6 +6,7 @@ import os
 from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 
+from coordination.causes import SERVICE_EXITED
 from coordination.queue.commands import UNSPENT, AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_notes import AttemptNotes
@@ -111,7 +112,7 @@ def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
 async def call_completion_hooks(
     parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles
 ) -> StoredFiles:
-    if job.spec.component and ran_to_end(report):
+    if (job.spec.component and ran_to_end(report)) or (job.spec.published and report.reason == SERVICE_EXITED):
         for hook in parts.hooks.attempts:
             await hook.after_completion(job)
     return stored

@@ -45,7 +45,7 @@ from p2p.worker.snapshots.earlier_work.tracker import Watches
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pauser
-from p2p.worker.snapshots.places import OneFolder, SnapshotPlaces
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.possible_writers import PossibleWriters
 from p2p.worker.snapshots.received import NOTHING, ReceivedPieces
 from p2p.worker.snapshots.restore import Contents
@@ -364,12 +364,12 @@ class JobSnapshots:
             if attempt.copies.note_recorded(serial) and not attempt.job.ended:
                 self._spawn(attempt.copies.discard_old(), attempt.job)
 
-    # -- for the folders that other components follow ------------------------------------------------------------------
+    # -- for files that others get while the job runs ------------------------------------------------------------------
 
-    async def observe(self, job: LocalJob, folder: str) -> tuple[FileActivity, Capture, JobWriters]:
-        """The means to watch and store one folder, independently of the job's snapshots."""
+    async def observe(self, places: SnapshotPlaces) -> tuple[FileActivity, Capture, JobWriters]:
+        """The means to watch and store some of a job's files, independently of its snapshots."""
+        job = places.job
         saves = (await self._attempt(job)).watcher.capture.saves
-        places = OneFolder(job, folder)
         activity, writers = await self._activity(places)
         return activity, Capture(places, self._files.store, partial(self._make_room, job), saves), writers
 

@@ -268,6 +268,16 @@ class OneFolder(SnapshotPlaces):
         self.all = self.declared = [_declared(job, path, self._others)]
 
 
+class DeclaredOutputs(SnapshotPlaces):
+    """Likewise, only the job's declared outputs."""
+
+    is_whole_job = False
+
+    def __init__(self, job: LocalJob) -> None:
+        super().__init__(job)
+        self.all = self.declared
+
+
 def _list_target(path: bytes, location: bytes) -> Listing:
     stamp = Stamp.of(os.lstat(location))
     return {path: stamp} | (list_place(SnapshotPlace(path, Path(os.fsdecode(location)))) if stamp.is_directory else {})

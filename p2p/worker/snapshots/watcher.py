@@ -17,7 +17,7 @@ from p2p.filestore.storing.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
-from p2p.worker.snapshots import followed, names, timing, trees
+from p2p.worker.snapshots import followed, names, published, timing, trees
 from p2p.worker.snapshots.activity import FileActivity, Period
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt, ProcessEnd
@@ -134,6 +134,8 @@ class SnapshotWatcher:
         self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
         if self._job.spec.followed and contents.newest:
             followed.InheritedFiles.of(self._job, contents, listing).write(self._job)
+        if self._job.spec.published:
+            published.spared_at_start(self._job, contents, listing).write(self._job)
         self.capture.saves.start_from(self.capture.sizes.without_holes(listing), is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
@@ -264,13 +266,12 @@ class SnapshotWatcher:
         return taken
 
     def _note_open(self, files: SnapshotContents, open: Mapping[bytes, bool]) -> None:
-        """The next attempt must not give followers a file that this one was writing."""
-        if self._job.spec.followed:
+        """The next attempt must not give others a file that this one was writing."""
+        if self._job.spec.followed or self._job.spec.published:
             is_whole = self._activity.growth.is_whole
             files.open = followed.InheritedFiles.read(self._job).unclosed(files.listing)
-            files.open |= {
-                path: appends for path, appends in open.items() if self._is_followed(path) and not is_whole(path)
-            }
+            passed_on = (path for path in open if self._job.spec.published or self._is_followed(path))
+            files.open |= {path: open[path] for path in passed_on if not is_whole(path)}
 
     def _may_advance(self, path: bytes, now: Stamp) -> bool:
         """A change to any other file may be the start of a save, which has not been judged."""
@@ -500,7 +501,7 @@ class SnapshotWatcher:
         """The files that the job was writing when it died. The last check of its open files is a moment older."""
         activity = self._activity
         left = {doubt.path: False} if doubt is not None and doubt.is_certain else {}
-        if end.was_killed and self._job.spec.followed:
+        if end.was_killed and (self._job.spec.followed or self._job.spec.published):
             by_age = sorted(activity.listing, key=lambda path: activity.listing[path].mtime_ns)
             newest = {names.series_of(path): path for path in by_age}
             for path, appends in activity.open.items():

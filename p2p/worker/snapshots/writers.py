@@ -23,6 +23,7 @@ from p2p.worker.workspace.image_layout import MIRROR
 
 WORKING_CPU_SECONDS = 0.5  # a launcher such as sudo uses less
 _WRITABLE_MAP = re.compile(rb"w[-x]s \w+ \w+:\w+ (\d+) +(/.*)")  # man 5 proc_pid_maps
+_MAP = re.compile(rb" (\d+) +/")
 _SHARED_MEMORY = (b"/dev/", b"/memfd:", b"/SYSV", b"/anon_hugepage")
 _TIMES_ON_PAGE_FAULT = (0xEF53, 0x58465342, 0x9123683E, 0x794C7630)  # ext4, XFS, btrfs and overlayfs
 _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
@@ -90,6 +91,18 @@ class JobWriters:
                         if os.path.samestat(entry.stat(), file):
                             return True
         return False
+
+    def inodes_in_use(self) -> set[int]:
+        """Those of the files and folders that processes have open or mapped in any mode, or are working in."""
+        found = set[int]()
+        for process in self.processes():
+            thread = _live_thread(process)
+            with self.inspecting(thread), suppress(OSError):
+                found.update(map(int, _MAP.findall(Path(f"/proc/{thread}/maps").read_bytes())))
+                for link in (Path(f"/proc/{thread}/cwd"), *Path(f"/proc/{thread}/fd").iterdir()):
+                    with suppress(OSError):
+                        found.add(link.stat().st_ino)
+        return found
 
     def mapped_files(self, listing: Listing) -> dict[bytes, set[int]]:
         """The files of a listing that processes can write to through a shared memory map, each with their pids.

@@ -39,10 +39,13 @@ def settle(spec: ClaimedSpec, start: str) -> None:
         return below(path, folder) if start != "/" else None
 
     spec.output_paths = [relative(path, here) or path for path in spec.output_paths]
-    spec.inputs = {
-        (relative(path, start) or INPUTS + path) if path.startswith("/") else path: job_input
-        for path, job_input in spec.inputs.items()
-    }
+    spec.published = [relative(path, here) or path for path in spec.published]
+
+    def place_of(path: str) -> str:
+        return (relative(path, start) or INPUTS + path) if path.startswith("/") else path
+
+    spec.inputs = {place_of(path): job_input for path, job_input in spec.inputs.items()}
+    spec.follow = {place_of(path): text for path, text in spec.follow.items()}
 
 
 def program_folder(spec: ClaimedSpec) -> str | None:

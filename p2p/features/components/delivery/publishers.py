@@ -23,6 +23,7 @@ from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.instant.subject import Postponed
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS, JobSnapshots
+from p2p.worker.snapshots.places import OneFolder
 from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 log = logging.getLogger(__name__)
@@ -134,7 +135,7 @@ class _Publisher:
 
     async def _open(self) -> SourceFolder:
         if self._folder is None:
-            parts = await self._snapshots.observe(self._job, self._path)
+            parts = await self._snapshots.observe(OneFolder(self._job, self._path))
             self._folder = await self._files.run(SourceFolder, self._path, *parts)
             self._releases = Releases(self._path, self._folder)
         self._folder.capture.other_nodes = self._snapshots.other_nodes()

@@ -60,7 +60,11 @@ class WindowVersion(NamedTuple):
 
     @property
     def folder(self) -> str:
-        return f"{self.row[0]:08d}"
+        return version_folder(self.number)
+
+
+def version_folder(number: int) -> str:
+    return f"{number:08d}"
 
 
 class PlacedVersion(NamedTuple):

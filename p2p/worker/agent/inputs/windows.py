@@ -92,17 +92,28 @@ class Windows:
         placed = self._earlier.take_over(
             job, window, [version for version in versions if version.folder not in occupied], target
         )
-        rest = [version for version in versions if version.folder not in placed]
-        self._make_room(rest)
-        for at in range(0, len(rest), WRITTEN_TOGETHER):
+        rest = window._replace(rows=[version.row for version in versions if version.folder not in placed])
+        written, conflicts = self.write(job, rest, target, stop, reader)
+        placed |= {folder: version for folder, version in written.items() if folder not in occupied}
+        self._earlier.record(job, window, target, placed, is_reusable=self._copier.detects_writes())
+        return replaced + conflicts
+
+    def write(
+        self, job: LocalJob, window: InputWindow, target: Path, stop: threading.Event, reader: TimesReader | None = None
+    ) -> tuple[dict[str, PlacedVersion], list[str]]:
+        """Copies versions from the store into `target`. Returns and raises as `_write` and `place` do."""
+        versions, reader = [WindowVersion(row) for row in window.rows], reader or TimesReader(self._store)
+        placed, replaced = dict[str, PlacedVersion](), list[str]()
+        self._make_room(versions)
+        for at in range(0, len(versions), WRITTEN_TOGETHER):
             with ExitStack() as stack:
-                trees = [(version, self._use(window, version, stack)) for version in rest[at : at + WRITTEN_TOGETHER]]
+                some = versions[at : at + WRITTEN_TOGETHER]
+                trees = [(version, self._use(window, version, stack)) for version in some]
                 times = {version.number: reader.of_tree(tree, version.times) for version, tree in trees}
                 written, conflicts = job.act(self._write, window, trees, times, target, stop)
-            placed |= {folder: version for folder, version in written.items() if folder not in occupied}
+            placed |= written
             replaced += conflicts
-        self._earlier.record(job, window, target, placed, is_reusable=self._copier.detects_writes())
-        return replaced
+        return placed, replaced
 
     def _make_room(self, versions: Sequence[WindowVersion]) -> None:
         held = filter(None, (self._store.find(version.root) for version in versions))

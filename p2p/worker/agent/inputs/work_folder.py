@@ -92,7 +92,7 @@ class WorkFolders:
         self._files, self.cache, self._allocations, self._hooks = files, cache, allocations, hooks
         self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
         self._window_copies = WindowCopies(allocations, files.store.has)
-        self._windows = windows.Windows(files, self.copies, self._window_copies)
+        self.windows = windows.Windows(files, self.copies, self._window_copies)
         self.copies.free_others = self._window_copies.free
         cache.in_use.append(self._roots_in_use)
         self._remote, self._pins = remote, pins
@@ -134,7 +134,7 @@ class WorkFolders:
         for more_tries in (True, True, False):
             for needed in roots:
                 await self._files.ensure(needed)
-            await self._windows.fetch(its_windows.values())
+            await self.windows.fetch(its_windows.values())
             await self._files.run(self._make_room, [root, *inputs.values(), *in_place.values()])
             stop = threading.Event()
             try:
@@ -254,7 +254,7 @@ class WorkFolders:
         no_room = f"there is not enough disk space for the input {path!r}: "
         reader = TimesReader(self._files.store)
         with placing(job, "", PathBlocked), placing(job, no_room, NoRoom):
-            _note_replaced(notes, path, self._windows.place(job, path, window, reader, stop))
+            _note_replaced(notes, path, self.windows.place(job, path, window, reader, stop))
         if reader.has_failed:
             notes.warnings.append(input_times.warning(path))
 

@@ -19,6 +19,7 @@ from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import Entry, Tree, tree_of
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest, result_tree
+from p2p.worker.snapshots.links import is_below
 from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import (
@@ -189,6 +190,11 @@ class SnapshotContents:
         above = {} if self.start is None else self._trees.layout(ABOVE, without)
         layout = above | self._trees.layout(DECLARED, without, (self.start or b"") if above else b"")
         return self._trees.build(layout, self.given.given(self.listing) if self.given and self.links else ())
+
+    def only(self, path: bytes) -> ResultTree:
+        """The tree that has nothing but one path of the declared outputs."""
+        layout = self._trees.layout(DECLARED)
+        return self._trees.build({at: listed for at, listed in layout.items() if is_below(listed, [path])})
 
     @cached_property
     def _trees(self) -> ResultTrees:

@@ -1,0 +1,271 @@
+"""Finds the paths that a running service has saved, stores each as a tree, and deletes the old ones. Blocks.
+
+The invariant: a stored path is a state that the path really had, with none of its files open for writing or visibly cut
+off. The capture is that of snapshots (`p2p.worker.snapshots.instant`). Only the moment is a guess (`save_times`). A
+path is deleted only if it is still as it was published.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from coordination.jobs.values.output_paths import has_wildcard
+from coordination.queue.commands import SavedPath
+from coordination.queue.versions.published_paths import History
+from p2p.features.versions.save_times import Habits, Save
+from p2p.transfer.durable import delete
+from p2p.worker.agent.outputs import output_times
+from p2p.worker.folders.folder_scan import Stamp
+from p2p.worker.snapshots import names, published, timing
+from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.snapshots.followed import InheritedFiles
+from p2p.worker.snapshots.instant.subject import CaptureSubject, Pieces
+from p2p.worker.snapshots.instant.tries import Instants
+from p2p.worker.snapshots.places import DECLARED, Listing, user_path
+from p2p.worker.snapshots.storing.capture import Capture
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
+from p2p.worker.snapshots.writers import JobWriters
+
+MOST_AT_ONCE = 50
+PAUSE_SHARE = 0.05
+
+
+@dataclass
+class _Match:
+    """A path that matches an output."""
+
+    pattern: str
+    files: Listing  # as last seen, without folders
+    save: Save | None = None  # its unpublished changes
+    last: Save | None = None  # the save that was published last
+    published: Listing | None = None  # the files of that save, if all of them were published
+    obstacle: str = ""  # what keeps it from being published, however long it rests
+
+
+class ServiceSaves:
+    """Of one attempt. The `activity` and the `capture` must cover only its declared outputs."""
+
+    def __init__(
+        self,
+        activity: FileActivity,
+        capture: Capture,
+        writers: JobWriters,
+        history: History,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._activity, self._capture, self._clock = activity, capture, clock
+        self._job = activity.places.job
+        self._instants = Instants(activity, capture, writers, clock, PAUSE_SHARE)
+        self._habits = defaultdict[str, Habits](Habits)
+        self._matches: dict[bytes, _Match] = {}
+        self._stored: dict[bytes, Listing] = {}  # the files of the saves that `store` has returned
+        self._rewrites: dict[bytes, int] = {}  # by file, as `Growth` had counted them at the last scan
+        self._recall(history)
+
+    def _recall(self, history: History) -> None:
+        """What is there already may have been given to the job, or have been published before a restart."""
+        self._activity.look()
+        spared = InheritedFiles.read(self._job).unclosed(self._activity.listing)
+        known = set(history.saves)
+        for path, pattern, files in published.matches(self._job, self._activity.listing):
+            newest, is_spared = _newest_ns(files), files.keys() <= spared.keys()
+            if (_plain(path), newest) in known or (newest <= history.forgotten_ns and not is_spared):
+                self._matches[path] = _Match(pattern, files, published=files)
+            elif given := {file: stamp for file, stamp in files.items() if file in spared}:
+                self._matches[path] = _Match(pattern, given)
+
+    # -- watching ------------------------------------------------------------------------------------------------------
+
+    def scan(self) -> list[bytes]:
+        """Returns the paths whose save is complete, the oldest first."""
+        activity, earlier = self._activity, self._matches
+        activity.look()
+        activity.rhythm.taken()  # it would otherwise remember every path
+        self._matches = {}
+        for path, pattern, files in published.matches(self._job, activity.listing):
+            match = self._matches[path] = earlier.get(path) or _Match(pattern, {})
+            if files != match.files:
+                self._note_changes(path, match, files)
+        self._rewrites = {file: count for file, count in self._rewrites.items() if file in activity.listing}
+        if not (unpublished := self._unpublished()):
+            return []
+        activity.check_writers()
+        activity.forget_unmapped()
+        newest = {match.pattern: save.began_at for _, match, save in unpublished}
+        complete = []
+        for path, match, save in unpublished:
+            match.obstacle = self._obstacle(path, match, save)
+            has_successor = save.busy_at <= newest[match.pattern] != save.began_at
+            if not match.obstacle and self._has_rested(path, match, save, has_successor=has_successor):
+                complete.append(path)
+        return complete
+
+    def _unpublished(self) -> list[tuple[bytes, _Match, Save]]:
+        found = [(path, match, match.save) for path, match in self._matches.items() if match.save is not None]
+        return sorted(found, key=lambda item: (item[2].began_at, _newest_ns(item[1].files)))
+
+    def _note_changes(self, path: bytes, match: _Match, files: Listing) -> None:
+        """Deleting files makes no save, because programs delete their old checkpoints file by file."""
+        earlier, match.files = match.files, files
+        if match.save is not None:
+            match.save.parts &= {_part(path, file) for file in files}
+        changed = [file for file, stamp in files.items() if not _is_same(stamp, earlier.get(file))]
+        habits, began_at = self._habits[match.pattern], self._clock()
+        for at, file in sorted((self._changed_at(files[file]), file) for file in changed):
+            count = self._activity.growth.pace(file).rewrites
+            is_rewritten = file in earlier and (count > self._rewrites.get(file, 0) or match.last is match.save is None)
+            self._rewrites[file], began_at = count, min(began_at, at)
+            if (save := match.save or match.last) is None:
+                save = Save(at, began_at=began_at)
+            elif is_rewritten and _part(path, file) in save.parts:
+                habits.note_repetition(save, at)
+                save = Save(at, began_at=match.save.began_at if match.save else began_at)
+            elif match.save is None and is_rewritten:
+                save = Save(at, began_at=began_at)
+            else:
+                habits.note_step(save, at)
+                save.began_at = save.began_at if match.save else began_at
+            save.busy_at = max(save.busy_at, at)
+            save.parts.add(_part(path, file))
+            match.save = save
+
+    def _changed_at(self, stamp: Stamp) -> float:
+        """A rename changes only the second time, and a program may set the first to anything."""
+        return min(self._activity.written_at(stamp._replace(mtime_ns=stamp.ctime_ns)), self._clock())
+
+    def _obstacle(self, path: bytes, match: _Match, save: Save) -> str:
+        activity = self._activity
+        if is_open := [file for file in match.files if file in activity.open]:
+            save.busy_at = self._clock()
+            return f"{user_path(is_open[0])} is open for writing"
+        if published.is_draft(path, match.pattern):
+            return f"{user_path(path)} has a temporary name"
+        if cut := [file for file in match.files if activity.growth.is_whole(file) is False]:
+            return f"{user_path(cut[0])} is cut off"
+        if not any(stamp.size for stamp in match.files.values() if stamp.is_file):
+            return f"{user_path(path)} is empty"
+        return ""
+
+    def _has_rested(self, path: bytes, match: _Match, save: Save, *, has_successor: bool) -> bool:
+        stamp, rest = self._activity.listing[path], self._activity.looked - save.busy_at
+        was_renamed = stamp.ctime_ns > stamp.mtime_ns
+        if stamp.is_file and (was_renamed or self._activity.growth.is_whole(path)):
+            return True
+        if any(map(names.is_temporary, match.files.keys() - {path})) and rest < timing.LONGEST_QUIET_SECONDS:
+            return False
+        habits = self._habits[match.pattern]
+        return rest >= habits.rest_needed(
+            save, is_folder=stamp.is_directory, has_successor=has_successor or was_renamed
+        )
+
+    def after_exit(self) -> list[bytes]:
+        """As `scan`, for a program that has exited successfully, and so has completed its saves."""
+        self.scan()
+        return [path for path, match, _ in self._unpublished() if not match.obstacle]
+
+    def note_resumed(self) -> None:
+        """The time for which the program was paused is no rest, and no pause within a save."""
+        for _, _, save in self._unpublished():
+            save.busy_at = self._clock()
+
+    def problem(self) -> str:
+        """Why a path has been waiting for long, or ""."""
+        limit = self._clock() - timing.DEADLINE_SECONDS
+        late = ((path, match) for path, match, save in self._unpublished() if save.began_at <= limit)
+        return next((match.obstacle or f"the save of {user_path(path)} seems unfinished" for path, match in late), "")
+
+    # -- storing -------------------------------------------------------------------------------------------------------
+
+    def store(self, paths: Iterable[bytes]) -> list[SavedPath]:
+        """Stores paths of the last scan. Raises ChangedSinceListing, Postponed, BadTree, BadPart and OSError."""
+        chosen = {path: self._matches[path].files for path in list(paths)[:MOST_AT_ONCE]}
+        listed = self._activity.listing
+
+        def is_chosen(file: bytes) -> bool:
+            return any(file == path or file.startswith(path + b"/") for path in chosen)
+
+        def choose() -> Listing:
+            listing = {file: stamp for file, stamp in self._activity.listing.items() if is_chosen(file)}
+            if changed := [file for file, stamp in listing.items() if stamp != listed.get(file)]:
+                raise ChangedSinceListing(f"{user_path(changed[0])} keeps changing", changed)
+            return listing
+
+        subject = CaptureSubject(choose, lambda file, now: False, lambda file, now: not is_chosen(file), Pieces())
+        self._capture.known = {}  # so that no tree relies on a file that is lent to another
+        with self._instants.captured(subject) as files:
+            if files.lent:
+                raise OSError(f"there is no room for a copy of {user_path(min(files.lent))}")
+            saved = list(self._keep(files, chosen))
+        self._stored = chosen
+        return saved
+
+    def _keep(self, files: SnapshotContents, chosen: dict[bytes, Listing]) -> Iterator[SavedPath]:
+        for path, its_files in chosen.items():
+            result = files.only(path)
+            lost = [file for file in its_files if file in files.skipped and not its_files[file].is_link]
+            lost += [link for link in result.dead_links if not names.is_plain_log(link)]
+            if lost or not its_files.keys() <= files.listing.keys():
+                self._matches[path].obstacle = f"{user_path(min(lost or [path]))} is unreadable, or leads elsewhere"
+                continue
+            self._capture.keep(files, [tree := result.tree])
+            content = hashlib.blake2b(b"".join(sorted(entry.content for entry in tree.entries)), digest_size=12)
+            times = output_times.text_of(tree, result.times, self._capture.store)
+            yield SavedPath(
+                _plain(path), tree.root, tree.size, tree.files, times, _newest_ns(its_files), content.hexdigest()
+            )
+
+    def note_settled(self, saved: SavedPath, *, is_published: bool) -> None:
+        """Call it before the next scan."""
+        match = self._matches[path := DECLARED + b"/" + saved.path]
+        match.last, match.save, match.published = match.save, None, self._stored[path] if is_published else None
+        if match.last is not None:
+            self._habits[match.pattern].parts = frozenset(match.last.parts)
+
+    # -- deleting ------------------------------------------------------------------------------------------------------
+
+    def delete_old(self, keep: int) -> None:
+        """Leaves the newest `keep` published paths of each output with a wildcard."""
+        by_pattern = defaultdict[str, list[bytes]](list)
+        for path, match in self._matches.items():
+            if match.published is not None and match.save is None and has_wildcard(match.pattern):
+                by_pattern[match.pattern].append(path)
+        old = {
+            path
+            for paths in by_pattern.values()
+            for path in sorted(paths, key=lambda path: _newest_ns(self._matches[path].files))[
+                : max(len(paths) - keep, 0)
+            ]
+        }
+        if not old:
+            return
+        for path, _, files in published.matches(self._job, self._activity.list_files()):
+            as_published = self._matches[path].published if path in old else None
+            if as_published and all(_is_same(stamp, as_published.get(file)) for file, stamp in files.items()):
+                self._job.act(delete, Path(os.fsdecode(self._activity.places.locate(path))))
+                del self._matches[path]
+
+    def close(self) -> None:
+        """Deletes the copies of a failed try."""
+        self._instants.start_over()
+
+
+def _plain(path: bytes) -> bytes:
+    return path.removeprefix(DECLARED + b"/")
+
+
+def _part(path: bytes, file: bytes) -> bytes:
+    return names.series_of(file.removeprefix(path))
+
+
+def _newest_ns(files: Listing) -> int:
+    return max((stamp.mtime_ns for stamp in files.values()), default=0)
+
+
+def _is_same(stamp: Stamp, earlier: Stamp | None) -> bool:
+    return earlier is not None and (stamp.inode, stamp.last_write) == (earlier.inode, earlier.last_write)
