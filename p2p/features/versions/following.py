@@ -3,6 +3,8 @@
 The invariant: a version appears whole, by one rename, and no file in it changes afterwards. It also leaves by one
 rename, and never while the job has one of its files open or mapped. A program therefore cannot mix two versions.
 
+A later version also has later modification times, because many programs choose their model by those.
+
 Between two files, nothing shows that a program is still loading a version. A version that has left the window therefore
 stays a little longer, and much longer if the job has begun to read it and has not turned to a newer one.
 """
@@ -52,9 +54,13 @@ class Following(AttemptHook):
         self._files, self._leader, self._windows, self._snapshots = files, leader, windows, snapshots
         self._watched: set[tuple[Key, str]] = set()
 
+    async def add_files(self, job: LocalJob) -> None:
+        for path in _windows_of(job):
+            await self._files.run(WindowFolder(job, path, self._snapshots.members(job)).order_times)
+
     def watch(self, job: LocalJob) -> None:
-        for path in job.spec.follow:
-            if "choice" in job.spec.inputs[path] and (job.key, path) not in self._watched:
+        for path in _windows_of(job):
+            if (job.key, path) not in self._watched:
                 self._watched.add((job.key, path))
                 self._files.spawn(self._follow(job, path), f"follow-{job.id}")
 
@@ -108,20 +114,27 @@ class WindowFolder:
 
     def __init__(self, job: LocalJob, path: str, processes: JobWriters) -> None:
         self._job, self._processes = job, processes
-        self._top = job.work / path
+        self._path, self._top = path, job.work / path
         self._staging = job.folder / FOLLOW / ".windows" / path
         self._delivered: set[int] | None = None
+        self._newest_ns: int | None = None  # the latest modification time among them
         self._used_at: dict[int, float] = {}  # of the versions that have left the window
 
     def versions(self) -> set[int]:
         """Those that the job has got and that were not removed. One that the job deletes does not come back."""
         if self._delivered is None:
-            if (rows := self._job.spec.inputs[str(self._top.relative_to(self._job.work))].get("window")) is not None:
+            if (rows := self._job.spec.inputs[self._path].get("window")) is not None:
                 self._delivered = {row[0] for row in rows}
             else:  # the attempt was adopted
                 names = self._job.act(lambda: [entry.name for entry in self._top.glob("[0-9]" * 8)])
                 self._delivered = set(map(int, names))
         return set(self._delivered)
+
+    def order_times(self) -> None:
+        """For the versions with which the job starts."""
+        newest_ns = 0
+        for version in sorted(self.versions()):
+            newest_ns = self._job.act(_date_after, self._top / version_folder(version), newest_ns)
 
     def clear_staging(self) -> Path:
         """Returns the folder in which new versions are written."""
@@ -132,6 +145,10 @@ class WindowFolder:
     def add(self, version: int) -> None:
         """Moves a version from the staging folder into the window."""
         assert self._delivered is not None
+        if self._newest_ns is None:
+            files = self._job.act(self._files_of, max(self._delivered, default=0)).values()
+            self._newest_ns = max((file.st_mtime_ns for file in files if stat.S_ISREG(file.st_mode)), default=0)
+        self._newest_ns = self._job.act(_date_after, self._staging / version_folder(version), self._newest_ns)
         self._job.act(lambda: self._top.mkdir(parents=True, exist_ok=True))
         self._job.act(job_moves.rename, self._staging / version_folder(version), self._top / version_folder(version))
         self._delivered.add(version)
@@ -153,13 +170,7 @@ class WindowFolder:
 
     def _files_of(self, version: int) -> dict[int, os.stat_result]:
         """With its folders, by inode."""
-        found = {}
-        for folder, _, names in os.walk(self._top / version_folder(version)):
-            for path in (Path(folder), *(Path(folder, name) for name in names)):
-                with suppress(OSError):
-                    status = path.lstat()
-                    found[status.st_ino] = status
-        return found
+        return {status.st_ino: status for status in _statuses(self._top / version_folder(version)).values()}
 
     def _is_loading(self, version: int, files: Mapping[int, Mapping[int, os.stat_result]]) -> bool:
         if set(_reads(files[version])) != {True, False}:
@@ -174,6 +185,33 @@ class WindowFolder:
             self._job.act(job_moves.rename, self._top / version_folder(version), aside)
         self._job.act(delete, aside)
         self._delivered.remove(version)
+
+
+def _windows_of(job: LocalJob) -> list[str]:
+    """A followed version that has a number never changes."""
+    return [path for path in job.spec.follow if "choice" in job.spec.inputs[path]]
+
+
+def _statuses(top: Path) -> dict[Path, os.stat_result]:
+    """Of a folder and everything below it."""
+    found = {}
+    for folder, _, names in os.walk(top):
+        for path in (Path(folder), *(Path(folder, name) for name in names)):
+            with suppress(OSError):
+                found[path] = path.lstat()
+    return found
+
+
+def _date_after(folder: Path, earlier_ns: int) -> int:
+    """Moves the times in a version's folder forward, if its files are not later than `earlier_ns`. They keep their
+    order. Some programs compare whole seconds. Returns the time of its newest file."""
+    statuses = _statuses(folder)
+    times = [status.st_mtime_ns for status in statuses.values() if not stat.S_ISDIR(status.st_mode)] or [earlier_ns]
+    least_ns = max(min(earlier_ns + 10**9, time.time_ns()), earlier_ns + 10**6)
+    if shift_ns := max(least_ns - min(times), 0):
+        for path, status in statuses.items():
+            input_times.set_time(bytes(path), status.st_mtime_ns + shift_ns)
+    return max(times) + shift_ns
 
 
 def _reads(files: Mapping[int, os.stat_result]) -> list[bool]:
