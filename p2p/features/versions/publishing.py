@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from coordination.job_warnings import NOT_PUBLISHED
 from coordination.jobs.values import file_times
 from coordination.queue.commands import SavedPath
+from p2p.features.versions.save_times import SCAN_SECONDS
 from p2p.features.versions.saves import ServiceSaves
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
@@ -33,7 +34,6 @@ from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 log = logging.getLogger(__name__)
 
-SCAN_SECONDS = 0.25
 SCAN_SHARE = 0.03  # of one core
 POLL_SECONDS = 2.0  # for the order to pause or to continue, while there is nothing to offer
 AGAIN_SECONDS = 5.0  # after a failure

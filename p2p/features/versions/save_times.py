@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.doubts.open_files import is_model
 
+SCAN_SECONDS = 0.25
 LEAST_REST_SECONDS = 1.0  # a program that fails in the middle of a save has usually exited by then
 
 
@@ -21,9 +22,10 @@ LEAST_REST_SECONDS = 1.0  # a program that fails in the middle of a save has usu
 class Save:
     """The changes to one path since it was last published."""
 
+    began_at: float
     busy_at: float  # when it last changed, or was seen open
     parts: set[bytes] = field(default_factory=set)  # the changed files, as `names.series_of` their paths inside it
-    began_at: float = 0.0
+    is_open: bool = False  # at the last scan
 
 
 @dataclass
@@ -34,9 +36,11 @@ class Habits:
     interval: float = float("inf")  # the last rest before a path was saved again
     parts: Set[bytes] | None = None  # of the last save, once one has ended
 
-    def note_step(self, save: Save, at: float) -> None:
-        """A save has continued."""
-        self.inner_pause = min(max(self.inner_pause, at - save.busy_at), timing.DEADLINE_SECONDS)
+    def note_step(self, save: Save, at: float, scanned_at: float) -> None:
+        """A save has continued. After the last scan that found it at rest, it may have been open."""
+        if not save.is_open:
+            pause = min(at, scanned_at + SCAN_SECONDS) - save.busy_at
+            self.inner_pause = min(max(self.inner_pause, pause), timing.LONGEST_QUIET_SECONDS)
 
     def note_repetition(self, save: Save, at: float) -> None:
         """A file of a save is written again, so the next save has begun."""

@@ -18,7 +18,7 @@ from pathlib import Path
 from coordination.jobs.values.output_paths import has_wildcard
 from coordination.queue.commands import SavedPath
 from coordination.queue.versions.published_paths import History
-from p2p.features.versions.save_times import Habits, Save
+from p2p.features.versions.save_times import LEAST_REST_SECONDS, Habits, Save
 from p2p.transfer.durable import delete
 from p2p.worker.agent.outputs import output_times
 from p2p.worker.folders.folder_scan import Stamp
@@ -66,6 +66,7 @@ class ServiceSaves:
         self._matches: dict[bytes, _Match] = {}
         self._stored: dict[bytes, Listing] = {}  # the files of the saves that `store` has returned
         self._rewrites: dict[bytes, int] = {}  # by file, as `Growth` had counted them at the last scan
+        self._scanned_at = float("-inf")  # before the present scan
         self._recall(history)
 
     def _recall(self, history: History) -> None:
@@ -92,6 +93,7 @@ class ServiceSaves:
             match = self._matches[path] = earlier.get(path) or _Match(pattern, {})
             if files != match.files:
                 self._note_changes(path, match, files)
+        self._scanned_at = activity.looked
         self._rewrites = {file: count for file, count in self._rewrites.items() if file in activity.listing}
         if not (unpublished := self._unpublished()):
             return []
@@ -101,7 +103,7 @@ class ServiceSaves:
         complete = []
         for path, match, save in unpublished:
             match.obstacle = self._obstacle(path, match, save)
-            has_successor = save.busy_at <= newest[match.pattern] != save.began_at
+            has_successor = save.began_at < newest[match.pattern]
             if not match.obstacle and self._has_rested(path, match, save, has_successor=has_successor):
                 complete.append(path)
         return complete
@@ -113,37 +115,47 @@ class ServiceSaves:
     def _note_changes(self, path: bytes, match: _Match, files: Listing) -> None:
         """Deleting files makes no save, because programs delete their old checkpoints file by file."""
         earlier, match.files = match.files, files
-        if match.save is not None:
-            match.save.parts &= {_part(path, file) for file in files}
+        if not earlier.keys() <= files.keys():
+            match.last = None
+            if match.save is not None:
+                match.save.parts &= {_part(path, file) for file in files}
         changed = [file for file, stamp in files.items() if not _is_same(stamp, earlier.get(file))]
-        habits, began_at = self._habits[match.pattern], self._clock()
+        habits = self._habits[match.pattern]
         for at, file in sorted((self._changed_at(files[file]), file) for file in changed):
-            count = self._activity.growth.pace(file).rewrites
-            is_rewritten = file in earlier and (count > self._rewrites.get(file, 0) or match.last is match.save is None)
-            self._rewrites[file], began_at = count, min(began_at, at)
-            if (save := match.save or match.last) is None:
-                save = Save(at, began_at=began_at)
-            elif is_rewritten and _part(path, file) in save.parts:
-                habits.note_repetition(save, at)
-                save = Save(at, began_at=match.save.began_at if match.save else began_at)
-            elif match.save is None and is_rewritten:
-                save = Save(at, began_at=began_at)
+            is_rewritten = self._is_rewritten(file) and file in earlier
+            if match.save is None:
+                match.save = Save(at, at)
+                if match.last is not None and is_rewritten:
+                    habits.note_repetition(match.last, at)
+                elif match.last is not None:  # it was published too early
+                    habits.note_step(match.last, at, self._scanned_at)
+                    match.save.parts |= match.last.parts
+            elif is_rewritten and _part(path, file) in match.save.parts and not match.save.is_open:
+                habits.note_repetition(match.save, at)
+                match.save = Save(match.save.began_at, at)
             else:
-                habits.note_step(save, at)
-                save.began_at = save.began_at if match.save else began_at
-            save.busy_at = max(save.busy_at, at)
-            save.parts.add(_part(path, file))
-            match.save = save
+                habits.note_step(match.save, at, self._scanned_at)
+            match.save.busy_at = max(match.save.busy_at, at)
+            match.save.parts.add(_part(path, file))
+
+    def _is_rewritten(self, file: bytes) -> bool:
+        """Whether a file that has changed has got new content, and has not only grown."""
+        earlier, self._rewrites[file] = self._rewrites.get(file), self._activity.growth.pace(file).rewrites
+        return earlier != self._rewrites[file]
 
     def _changed_at(self, stamp: Stamp) -> float:
-        """A rename changes only the second time, and a program may set the first to anything."""
-        return min(self._activity.written_at(stamp._replace(mtime_ns=stamp.ctime_ns)), self._clock())
+        """A rename changes only the ctime, and a program may set the mtime to anything."""
+        latest = stamp._replace(mtime_ns=max(stamp.mtime_ns, stamp.ctime_ns))
+        return min(self._activity.written_at(latest), self._clock())
 
     def _obstacle(self, path: bytes, match: _Match, save: Save) -> str:
         activity = self._activity
-        if is_open := [file for file in match.files if file in activity.open]:
-            save.busy_at = self._clock()
-            return f"{user_path(is_open[0])} is open for writing"
+        opened = [file for file in match.files if file in activity.open]
+        if opened or save.is_open:  # closing a file changes no timestamp
+            save.busy_at = activity.looked
+        save.is_open = bool(opened)
+        if opened:
+            return f"{user_path(opened[0])} is open for writing"
         if published.is_draft(path, match.pattern):
             return f"{user_path(path)} has a temporary name"
         if cut := [file for file in match.files if activity.growth.is_whole(file) is False]:
@@ -159,10 +171,17 @@ class ServiceSaves:
             return True
         if any(map(names.is_temporary, match.files.keys() - {path})) and rest < timing.LONGEST_QUIET_SECONDS:
             return False
+        if self._only_grows(match, save) and rest >= LEAST_REST_SECONDS:
+            return True
         habits = self._habits[match.pattern]
         return rest >= habits.rest_needed(
             save, is_folder=stamp.is_directory, has_successor=has_successor or was_renamed
         )
+
+    def _only_grows(self, match: _Match, save: Save) -> bool:
+        """Whether the program seems to collect its results in one path, so that no save of it ever ends."""
+        is_overdue = self._clock() - save.began_at >= timing.DEADLINE_SECONDS
+        return is_overdue and not has_wildcard(match.pattern) and not any(map(names.is_weights, match.files))
 
     def after_exit(self) -> list[bytes]:
         """As `scan`, for a program that has exited successfully, and so has completed its saves."""
