@@ -11,13 +11,15 @@ from typing import NamedTuple
 
 from coordination import causes
 from coordination.jobs.series import MARK, REPLACED
+from coordination.jobs.values.services import UNLIMITED
 from coordination.queue import specs
 from coordination.queue.dependencies import has_dependents
 from coordination.queue.rows import RunStatement
 
 AT_ONCE = 500  # jobs in one entry
 _UNFINISHED = (
-    f"SELECT j.id, j.seq, j.kind, json_extract(CAST(j.spec AS TEXT), '$.{MARK}.definition') AS digest "  # noqa: S608
+    f"SELECT j.id, j.seq, j.kind, json_extract(CAST(j.spec AS TEXT), '$.{MARK}.definition') AS digest, "  # noqa: S608
+    f"j.max_attempts = {UNLIMITED} "
     "FROM tracked_jobs t CROSS JOIN jobs j USING (seq) WHERE t.outcome = '' AND digest IS NOT NULL ORDER BY j.seq"
 )
 # Without an exit code, the last attempt was interrupted. It may still run on an absent node, or be saving its files.
@@ -35,6 +37,7 @@ class PopulatedJob(NamedTuple):
     seq: int
     kind: str
     definition: str  # see `SeriesMark.definition`
+    is_service: bool
 
 
 def unfinished_jobs(run: RunStatement) -> list[PopulatedJob]:

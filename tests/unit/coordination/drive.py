@@ -46,6 +46,7 @@ TABLES = (
     "version_times",
     "streaks",
     "verdicts",
+    "published_paths",
     "scheduled_jobs",
     "history_start",
     "history_subjects",

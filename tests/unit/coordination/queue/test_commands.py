@@ -76,6 +76,8 @@ EVERY_COMMAND = [
     c.ExpireVersions(1),
     c.StartStandIn(1, "a", "b", "w"),
     c.RestartService(1, "a", 2, "there is net@2", "w"),
+    c.MoveWindow(1, "a", 2, "policies"),
+    c.PublishPaths(1, "a", 2, (c.SavedPath(b"batches/\xff", "0" * 64, 3, 1, "", 4, "digest"),)),
     c.Bind(1, 2, b"{}", ("0" * 64,), "no outputs", cancel=True),
     c.DeleteFiles(1, ("a",), "by hand", logs=True, inputs=True, force=True),
     c.Lay(1, (), (), (), "", "", "", (422, "there is no job 'b'", "jobs[3].depends_on[0]")),

@@ -73,7 +73,7 @@ def test_an_absolute_path_becomes_relative_to_the_start_directory(
     [
         (["--working-dir", "."], "{project}2/out", "is outside"),
         (["--working-dir", ".", "--cwd", "src"], "{project}/out", "is outside"),
-        (["--working-dir", "."], "*.pt", "patterns are not supported"),
+        (["--working-dir", "."], "*.pt", "is a pattern"),
         (["--no-cwd"], "{project}/out", "must be a relative path"),
     ],
 )

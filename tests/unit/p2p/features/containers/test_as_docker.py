@@ -58,7 +58,7 @@ def test_entry_point_is_split_into_launcher_and_program(tmp_path: Path, launcher
         ({"cwd": "~/a"}, "~ is not expanded"),
         ({"outputs": "/model.pt"}, "a file directly in /"),
         ({"outputs": "/usr"}, "holds the image's software"),
-        ({"outputs": "/out/*.pt"}, "patterns are not supported"),
+        ({"outputs": "/out/*.pt"}, "is a pattern"),
         ({"outputs": "/out/../etc"}, "without .."),
         ({"inputs": {"/proc/a": "a"}}, "belongs to the container engine"),
         ({"image_mode": "plain", "command": ["a"], "inputs": {"/data": "a"}}, "not a path inside"),
