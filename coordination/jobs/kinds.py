@@ -56,7 +56,9 @@ _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 class Populate(StrictModel):
     """Automatic submission of the jobs of one kind."""
 
-    pending: Whole = Field(0, ge=0, le=100_000, description="number of unfinished jobs to keep in the queue")
+    pending: Whole = Field(
+        0, ge=0, le=100_000, description="number of unfinished jobs to keep, or instances of a `service`"
+    )
     after: dict[NameTemplate, Annotated[Whole, Field(ge=1, le=MAX_KEPT)]] = Field(
         default_factory=dict,
         max_length=100,
