@@ -19,6 +19,7 @@ from coordination.jobs.values import services
 from coordination.jobs.values.output_paths import is_on_host
 
 KEY: Final = "instance"  # in the body of the populator's submission: the instance's unique key
+OUTDATED: Final = "the definition of its kind has changed"  # the reason with which a deploy cancels one
 PREFIX = f"{services.KEY_PREFIX}#"  # of those keys. They do not end with a name, so no search by name finds them
 
 

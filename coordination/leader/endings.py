@@ -44,6 +44,9 @@ class Endings:
         """The workers on which the job's last attempt is still exiting."""
         return sorted(ending.worker for ending in self._by_seq.get(seq, ()))
 
+    def is_exiting(self, ending: Ending) -> bool:
+        return ending in self._seqs
+
     def add(self, seq: int, ending: Ending, until: int) -> bool:
         """Records that a process is being stopped. Returns False if it is already known, even if it has exited."""
         if ending in self._known:

@@ -13,6 +13,7 @@ from coordination.errors import Refused
 from coordination.jobs.series import place_of
 from coordination.jobs.values import choices, file_times
 from coordination.leader.core import LeaderCore
+from coordination.leader.endings import Ending
 from coordination.leader.keeper import SeriesKeeper
 from coordination.queue import commands as c
 from coordination.queue import specs
@@ -74,7 +75,8 @@ class LiveFiles:
     async def publish(self, worker: str, job: str, attempt: int, saves: Sequence[c.SavedPath]) -> Receipt:
         """Without `saves`, it only tells the worker whether to pause."""
         leader = self._leader
-        self._check_attempt(worker, job, attempt)
+        if not leader.rounds.endings.is_exiting(Ending(job, attempt, worker)):  # the queue decides about those
+            self._check_attempt(worker, job, attempt)
         spec = await leader.ask(partial(_spec, job))
         if "service" not in spec or "publish" not in spec or len(saves) > MOST_SAVES:
             raise Refused(422, f"job {job} cannot publish these paths", field="saves")

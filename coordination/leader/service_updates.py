@@ -170,7 +170,7 @@ class ServiceUpdates:
             if not self._may_stop_alone(old):
                 return
         if self._is_drained(old, is_urgent=not is_covered):
-            yield c.Cancel(self._leader.now_ms(), (old.id,), "the definition of its kind has changed")
+            yield c.Cancel(self._leader.now_ms(), (old.id,), of_kinds.OUTDATED)
             if new is not None and new.state == "waiting" and new.failures:
                 yield c.RestartService(self._leader.now_ms(), new.id, new.attempt, "")
 

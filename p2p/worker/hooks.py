@@ -87,7 +87,10 @@ class AttemptHook:
         """The attempt has started, or has been adopted."""
 
     async def after_completion(self, job: LocalJob) -> None:
-        """Called only for a component or a publishing service that has exited with 0, before its files are stored."""
+        """Called only for a component that has exited with 0, before its files are stored."""
+
+    async def after_service(self, job: LocalJob, *, is_successful: bool) -> None:
+        """Called only for a publishing service that has exited, before its files are stored."""
 
     async def run(self) -> None:
         """Runs while the worker is connected to the runner, and again after each reconnect."""

@@ -10,7 +10,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from coordination.errors import Refused
+from coordination.jobs.instances import OUTDATED
 from coordination.jobs.spelling import RECURRING
+from coordination.jobs.states import IN_PROGRESS, JobState
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
@@ -45,8 +47,14 @@ class History(NamedTuple):
     forgotten_ns: int  # all saves up to this time are settled, but are no longer listed
 
 
+def may_publish(run: RunStatement, seq: int) -> bool:
+    """An instance that a deploy has cancelled gets its grace period to save, so it may publish too."""
+    state, reason = run("SELECT state, reason FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    return state in IN_PROGRESS or (state == JobState.CANCELLED and reason == OUTDATED)
+
+
 def publish(run: RunStatement, files: FileTable, seq: int, command: c.PublishPaths, now_ms: int) -> list[Outcome]:
-    """For the running attempt of service number `seq`."""
+    """For the last attempt of service number `seq`."""
     spec, kind = run("SELECT spec, kind FROM jobs WHERE seq = ?", (seq,)).fetchone()
     maker = making.Maker(command.id, seq, kind, specs.parsed(spec))
     return [_publish(run, files, maker, command.attempt, saved, now_ms) for saved in command.items]

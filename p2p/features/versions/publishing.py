@@ -49,10 +49,10 @@ class Publishing(AttemptHook):
             self._by_attempt[job.key] = _Publisher(self._files, self._leader, self._snapshots, job)
             self._files.spawn(self._run(job), f"publish-{job.id}")
 
-    async def after_completion(self, job: LocalJob) -> None:
+    async def after_service(self, job: LocalJob, *, is_successful: bool) -> None:
         self.watch(job)
         if (publisher := self._by_attempt.get(job.key)) is not None:
-            await publisher.finish()
+            await publisher.finish(ServiceSaves.after_exit if is_successful else ServiceSaves.after_interruption)
 
     async def _run(self, job: LocalJob) -> None:
         try:
@@ -84,11 +84,11 @@ class _Publisher:
         if self._saves is not None:
             await self._files.run(self._saves.close)
 
-    async def finish(self) -> None:
-        """Publishes the last saves of a program that has exited with 0."""
+    async def finish(self, find: Callable[[ServiceSaves], list[bytes]]) -> None:
+        """Publishes the last saves of a program that has exited."""
         self._pause = ""
-        while await self._guarded(ServiceSaves.after_exit) and self._saves and not (self._pause or self._problem):
-            if not await self._files.run(self._saves.after_exit):
+        while await self._guarded(find) and self._saves and not (self._pause or self._problem):
+            if not await self._files.run(find, self._saves):
                 return
 
     async def _guarded(self, find: Callable[[ServiceSaves], list[bytes]]) -> bool:
@@ -114,7 +114,7 @@ class _Publisher:
         if not paths and time.monotonic() - self._asked_at < POLL_SECONDS:
             return
         stored = await self._files.run(saves.store, paths) if paths else []
-        if stored and not (await self._is_trusted(has_exited=find is ServiceSaves.after_exit)):
+        if stored and not (await self._is_trusted(has_exited=find != self._scan)):
             return
         await self._replicate(stored)
         self._asked_at = time.monotonic()

@@ -8,10 +8,11 @@ is remembered. Times are monotonic seconds.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field
 
-from p2p.worker.snapshots import timing
+from p2p.worker.snapshots import names, timing
 from p2p.worker.snapshots.doubts.open_files import is_model
 
 SCAN_SECONDS = 0.25
@@ -20,12 +21,18 @@ LEAST_REST_SECONDS = 1.0  # a program that fails in the middle of a save has usu
 
 @dataclass
 class Save:
-    """The changes to one path since it was last published."""
+    """The changes to one path since it was last published. Its files are named relative to that path."""
 
     began_at: float
     busy_at: float  # when it last changed, or was seen open
-    parts: set[bytes] = field(default_factory=set)  # the changed files, as `names.series_of` their paths inside it
-    is_open: bool = False  # at the last scan
+    files: set[bytes] = field(default_factory=set)
+    open: Set[bytes] = frozenset()  # at the last scan
+
+    @property
+    def parts(self) -> Counter[bytes]:
+        """What the next save probably has too. Numbered files count as one, unless they are shards."""
+        counts = Counter(map(names.series_of, self.files))
+        return Counter({series: count if names.is_shard(series) else 1 for series, count in counts.items()})
 
 
 @dataclass
@@ -33,18 +40,18 @@ class Habits:
     """What the saves of one output have shown."""
 
     inner_pause: float = 0.0  # the longest
-    interval: float = float("inf")  # the last rest before a path was saved again
-    parts: Set[bytes] | None = None  # of the last save, once one has ended
+    interval: float = float("inf")  # the last rest between two saves
+    parts: Counter[bytes] | None = None  # of the last save, once one has ended
 
     def note_step(self, save: Save, at: float, scanned_at: float) -> None:
         """A save has continued. After the last scan that found it at rest, it may have been open."""
-        if not save.is_open:
+        if not save.open:
             pause = min(at, scanned_at + SCAN_SECONDS) - save.busy_at
             self.inner_pause = min(max(self.inner_pause, pause), timing.LONGEST_QUIET_SECONDS)
 
-    def note_repetition(self, save: Save, at: float) -> None:
-        """A file of a save is written again, so the next save has begun."""
-        self.interval, self.parts = at - save.busy_at, frozenset(save.parts)
+    def note_replacement(self, save: Save, at: float) -> None:
+        """The next save has begun at this time, and has overwritten or deleted this one."""
+        self.interval, self.parts = max(at - save.busy_at, 0.0), save.parts
 
     def rest_needed(self, save: Save, *, is_folder: bool, has_successor: bool) -> float:
         """`has_successor` tells whether the program has begun another path since."""
@@ -52,7 +59,11 @@ class Habits:
         if self.parts is None:
             first = timing.FOLLOWED_QUIET_SECONDS if is_folder else timing.SHORT_SAVE_SECONDS
             return rest if has_successor else max(rest, first)
-        if lacking := self.parts - save.parts:
-            lacks_model = any(map(is_model, lacking)) and not any(map(is_model, save.parts))
+        if lacking := self.lacking(save):
+            has_model = any(map(is_model, save.files)) and not any(map(names.is_shard, lacking))
+            lacks_model = any(map(is_model, lacking)) and not has_model
             return max(rest, timing.LONGEST_SAVE_SECONDS if lacks_model else timing.LONGEST_QUIET_SECONDS)
         return rest
+
+    def lacking(self, save: Save) -> Counter[bytes]:
+        return (self.parts or Counter()) - save.parts

@@ -18,7 +18,7 @@ from pathlib import Path
 from coordination.jobs.values.output_paths import has_wildcard
 from coordination.queue.commands import SavedPath
 from coordination.queue.versions.published_paths import History
-from p2p.features.versions.save_times import LEAST_REST_SECONDS, Habits, Save
+from p2p.features.versions.save_times import LEAST_REST_SECONDS, SCAN_SECONDS, Habits, Save
 from p2p.transfer.durable import delete
 from p2p.worker.agent.outputs import output_times
 from p2p.worker.folders.folder_scan import Stamp
@@ -45,6 +45,7 @@ class _Match:
     save: Save | None = None  # its unpublished changes
     last: Save | None = None  # the save that was published last
     published: Listing | None = None  # the files of that save, if all of them were published
+    first: bytes | None = None  # the file with which its first save began
     obstacle: str = ""  # what keeps it from being published, however long it rests
 
 
@@ -67,6 +68,8 @@ class ServiceSaves:
         self._stored: dict[bytes, Listing] = {}  # the files of the saves that `store` has returned
         self._rewrites: dict[bytes, int] = {}  # by file, as `Growth` had counted them at the last scan
         self._scanned_at = float("-inf")  # before the present scan
+        self._alive_at = float("inf")  # the last scan before the program was known to have stopped
+        self._newest: dict[str, float] = {}  # by output, when the newest unpublished save began
         self._recall(history)
 
     def _recall(self, history: History) -> None:
@@ -97,20 +100,22 @@ class ServiceSaves:
         self._rewrites = {file: count for file, count in self._rewrites.items() if file in activity.listing}
         if not (unpublished := self._unpublished()):
             return []
+        self._newest = {match.pattern: save.began_at for _, match, save in unpublished}
+        for match in (earlier[path] for path in earlier.keys() - self._matches.keys()):
+            if match.save is not None and not match.obstacle and self._has_successor(match, match.save):
+                self._habits[match.pattern].note_replacement(match.save, self._newest[match.pattern])
         activity.check_writers()
         activity.forget_unmapped()
-        newest = {match.pattern: save.began_at for _, match, save in unpublished}
-        complete = []
         for path, match, save in unpublished:
             match.obstacle = self._obstacle(path, match, save)
-            has_successor = save.began_at < newest[match.pattern]
-            if not match.obstacle and self._has_rested(path, match, save, has_successor=has_successor):
-                complete.append(path)
-        return complete
+        return [path for path, match, save in unpublished if not match.obstacle and self._has_rested(path, match, save)]
 
     def _unpublished(self) -> list[tuple[bytes, _Match, Save]]:
         found = [(path, match, match.save) for path, match in self._matches.items() if match.save is not None]
         return sorted(found, key=lambda item: (item[2].began_at, _newest_ns(item[1].files)))
+
+    def _has_successor(self, match: _Match, save: Save) -> bool:
+        return save.began_at < self._newest.get(match.pattern, save.began_at)
 
     def _note_changes(self, path: bytes, match: _Match, files: Listing) -> None:
         """Deleting files makes no save, because programs delete their old checkpoints file by file."""
@@ -118,25 +123,28 @@ class ServiceSaves:
         if not earlier.keys() <= files.keys():
             match.last = None
             if match.save is not None:
-                match.save.parts &= {_part(path, file) for file in files}
+                match.save.files &= {file.removeprefix(path) for file in files}
         changed = [file for file, stamp in files.items() if not _is_same(stamp, earlier.get(file))]
-        habits = self._habits[match.pattern]
         for at, file in sorted((self._changed_at(files[file]), file) for file in changed):
             is_rewritten = self._is_rewritten(file) and file in earlier
-            if match.save is None:
-                match.save = Save(at, at)
-                if match.last is not None and is_rewritten:
-                    habits.note_repetition(match.last, at)
-                elif match.last is not None:  # it was published too early
-                    habits.note_step(match.last, at, self._scanned_at)
-                    match.save.parts |= match.last.parts
-            elif is_rewritten and _part(path, file) in match.save.parts and not match.save.is_open:
-                habits.note_repetition(match.save, at)
-                match.save = Save(match.save.began_at, at)
-            else:
-                habits.note_step(match.save, at, self._scanned_at)
-            match.save.busy_at = max(match.save.busy_at, at)
-            match.save.parts.add(_part(path, file))
+            self._note_change(match, file.removeprefix(path), at, is_rewritten=is_rewritten)
+
+    def _note_change(self, match: _Match, file: bytes, at: float, *, is_rewritten: bool) -> None:
+        """The next save begins when a file of this one is rewritten. The `first` file counts too, because a scan that
+        has missed it would otherwise put the boundary into the middle of all later saves."""
+        habits, save = self._habits[match.pattern], match.save or match.last
+        began_at = match.save.began_at if match.save is not None else at
+        if match.first is None:
+            match.first = file
+        if save is None or (is_rewritten and file not in save.open and (file in save.files or file == match.first)):
+            if save is not None and file in save.files:
+                habits.note_replacement(save, at)
+            save = Save(began_at, at)
+        else:  # also if it was published too early
+            habits.note_step(save, at, self._scanned_at)
+        save.began_at, save.busy_at = began_at, max(save.busy_at, at)
+        save.files.add(file)
+        match.save = save
 
     def _is_rewritten(self, file: bytes) -> bool:
         """Whether a file that has changed has got new content, and has not only grown."""
@@ -151,9 +159,9 @@ class ServiceSaves:
     def _obstacle(self, path: bytes, match: _Match, save: Save) -> str:
         activity = self._activity
         opened = [file for file in match.files if file in activity.open]
-        if opened or save.is_open:  # closing a file changes no timestamp
+        if opened or save.open:  # closing a file changes no timestamp
             save.busy_at = activity.looked
-        save.is_open = bool(opened)
+        save.open = {file.removeprefix(path) for file in opened}
         if opened:
             return f"{user_path(opened[0])} is open for writing"
         if published.is_draft(path, match.pattern):
@@ -164,19 +172,16 @@ class ServiceSaves:
             return f"{user_path(path)} is empty"
         return ""
 
-    def _has_rested(self, path: bytes, match: _Match, save: Save, *, has_successor: bool) -> bool:
+    def _has_rested(self, path: bytes, match: _Match, save: Save) -> bool:
         stamp, rest = self._activity.listing[path], self._activity.looked - save.busy_at
-        was_renamed = stamp.ctime_ns > stamp.mtime_ns
-        if stamp.is_file and (was_renamed or self._activity.growth.is_whole(path)):
+        if stamp.is_file and (_was_renamed(stamp) or self._activity.growth.is_whole(path)):
             return True
         if any(map(names.is_temporary, match.files.keys() - {path})) and rest < timing.LONGEST_QUIET_SECONDS:
             return False
         if self._only_grows(match, save) and rest >= LEAST_REST_SECONDS:
             return True
-        habits = self._habits[match.pattern]
-        return rest >= habits.rest_needed(
-            save, is_folder=stamp.is_directory, has_successor=has_successor or was_renamed
-        )
+        habits, has_successor = self._habits[match.pattern], self._has_successor(match, save) or _was_renamed(stamp)
+        return rest >= habits.rest_needed(save, is_folder=stamp.is_directory, has_successor=has_successor)
 
     def _only_grows(self, match: _Match, save: Save) -> bool:
         """Whether the program seems to collect its results in one path, so that no save of it ever ends."""
@@ -187,6 +192,22 @@ class ServiceSaves:
         """As `scan`, for a program that has exited successfully, and so has completed its saves."""
         self.scan()
         return [path for path, match, _ in self._unpublished() if not match.obstacle]
+
+    def after_interruption(self) -> list[bytes]:
+        """As `scan`, for a program that was stopped or has failed. That closes its files, even within a save."""
+        self._alive_at = min(self._alive_at, self._scanned_at)
+        self.scan()
+        unpublished = self._unpublished()
+        return [path for path, match, save in unpublished if not match.obstacle and self._had_ended(path, match, save)]
+
+    def _had_ended(self, path: bytes, match: _Match, save: Save) -> bool:
+        habits, stamp = self._habits[match.pattern], self._activity.listing[path]
+        if habits.lacking(save):
+            return False
+        if _was_renamed(stamp) or (stamp.is_file and self._activity.growth.is_whole(path)):
+            return True
+        rest = self._alive_at - save.busy_at
+        return self._has_successor(match, save) and rest >= max(SCAN_SECONDS, 2 * habits.inner_pause)
 
     def note_resumed(self) -> None:
         """The time for which the program was paused is no rest, and no pause within a save."""
@@ -244,7 +265,7 @@ class ServiceSaves:
         match = self._matches[path := DECLARED + b"/" + saved.path]
         match.last, match.save, match.published = match.save, None, self._stored[path] if is_published else None
         if match.last is not None:
-            self._habits[match.pattern].parts = frozenset(match.last.parts)
+            self._habits[match.pattern].parts = match.last.parts
 
     # -- deleting ------------------------------------------------------------------------------------------------------
 
@@ -278,8 +299,9 @@ def _plain(path: bytes) -> bytes:
     return path.removeprefix(DECLARED + b"/")
 
 
-def _part(path: bytes, file: bytes) -> bytes:
-    return names.series_of(file.removeprefix(path))
+def _was_renamed(stamp: Stamp) -> bool:
+    """Misses a rename within a few milliseconds of the last write."""
+    return stamp.ctime_ns > stamp.mtime_ns
 
 
 def _newest_ns(files: Listing) -> int:

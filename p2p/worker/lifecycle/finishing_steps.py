@@ -112,9 +112,11 @@ def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
 async def call_completion_hooks(
     parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles
 ) -> StoredFiles:
-    if (job.spec.component and ran_to_end(report)) or (job.spec.published and report.reason == SERVICE_EXITED):
-        for hook in parts.hooks.attempts:
+    for hook in parts.hooks.attempts:
+        if job.spec.component and ran_to_end(report):
             await hook.after_completion(job)
+        if job.spec.published and job.pid is not None:
+            await hook.after_service(job, is_successful=report.reason == SERVICE_EXITED)
     return stored
 
 

@@ -12,7 +12,8 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 WORKER = """
-import itertools, json, os, pathlib, sys, time
+import itertools, json, os, pathlib, signal, sys, time, zipfile
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(zipfile.ZipFile("batches/last", "w").writestr("rows", "")))
 control, seed = pathlib.Path(sys.argv[1]), sys.argv[2]
 os.makedirs("batches", exist_ok=True)
 for number in itertools.count(1):
@@ -88,7 +89,7 @@ class Fleet:
         assert max(self.versions()) == version
         self.ask("files", "get", f"batches@{version}", target := self.folder / f"got-{version}")
         (file,) = target.glob("batches/*")
-        return file.read_text()
+        return file.read_text(errors="replace")
 
     def worker(self) -> dict:
         (job,) = self.cluster.leader().request("GET", "/jobs?kind=worker")[1]["jobs"]
@@ -97,7 +98,9 @@ class Fleet:
 
 @pytest.fixture
 def fleet(tmp_path):
-    with ClusterProcesses(tmp_path / "nodes", flags=(), settings=QUICK | {"populator": {"enabled": True}}) as cluster:
+    (empty := tmp_path / "empty.yaml").write_text("kinds: {}")
+    settings = QUICK | {"populator": {"enabled": True}}
+    with ClusterProcesses(tmp_path / "nodes", flags=("--jobs-file", str(empty)), settings=settings) as cluster:
         yield Fleet(cluster.start(voters=3), tmp_path)
 
 
@@ -131,6 +134,9 @@ def test_each_save_is_published_once_and_a_roll_back_reaches_the_worker(fleet):
     assert (third["models"], third["batches"]) == (["good"], []) and max(fleet.versions(), default=0) <= 2
     fleet.save()
     assert fleet.batch(6) == f"{third['seed']} 1 ['good']"
+
+    fleet.apply("kinds: {{}}")
+    assert fleet.batch(7).startswith("PK")
 
 
 def test_worker_is_paused_while_its_reader_is_behind_even_if_its_node_restarts(fleet):

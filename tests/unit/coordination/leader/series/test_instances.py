@@ -311,6 +311,17 @@ async def test_save_is_published_once_through_repetitions_and_restarts(cluster):
     assert cluster.fleet.versions("rollouts-a") == [1, 2, 3]
 
 
+async def test_last_saves_are_published_after_a_deploy_but_not_after_a_cancellation(cluster):
+    await cluster.start()
+    cancelled, outdated = cluster.running()
+    await cluster.fleet.dispatcher.propose(c.Cancel(cluster.fleet.clock.now, (cancelled["id"],), "by hand"))
+    await cluster.fleet.define(LOOP.replace("./rollout", "./other"), replace=True)
+    await cluster.updates.turn()
+    assert cluster.running() == [] and (await cluster.publish(outdated, 1)).outcomes[0].version == 1
+    with pytest.raises(Refused):
+        await cluster.publish(cancelled, 1)
+
+
 async def test_instance_pauses_while_a_reader_is_keep_behind(cluster):
     await cluster.start()
     job, other = cluster.running()

@@ -1,6 +1,7 @@
 """Which states of a service's outputs are offered, on real files with a simulated clock."""
 
 import io
+import os
 import random
 import zipfile
 
@@ -116,6 +117,53 @@ def test_checkpoint_waits_for_the_weights_that_the_last_one_had(tmp_path):
     assert [len(files) for files in service.publish(100)] == [2, 2]
 
 
+@pytest.mark.parametrize("folder", ["checkpoint-{}", "checkpoint-1"])
+def test_checkpoint_waits_for_all_its_shards(tmp_path, folder):
+    service = Service(tmp_path, "checkpoint-*")
+
+    def program():
+        for step, pause in enumerate((0.2, 0.2, 30)):
+            for shard in (1, 2, 3):
+                service.write(f"{folder.format(step)}/model-0000{shard}-of-00003.bin", b"%d" % step)
+                yield pause
+            yield 9
+
+    service.start(program())
+    assert [list(files.values()) for files in service.publish(150)] == [[b"%d" % step] * 3 for step in range(3)]
+
+
+def test_checkpoints_that_replace_each_other_quickly_are_published(tmp_path):
+    service = Service(tmp_path, "checkpoint-*")
+
+    def program():
+        for step in range(10):
+            for name in ("model.pt", "state.txt"):
+                service.write(f"checkpoint-{step}/{name}", b"%d" % step)
+            for name in ("model.pt", "state.txt") if step else ():
+                service.delete(f"checkpoint-{step - 1}/{name}")
+            yield 3
+
+    service.start(program())
+    assert [list(files.values()) for files in service.publish(30)] == [[b"%d" % step] * 2 for step in range(1, 10)]
+
+
+def test_scan_that_misses_part_of_a_save_does_not_shift_the_later_ones(tmp_path):
+    service = Service(tmp_path, "model")
+
+    def program():
+        for step in range(12):
+            for name in "ab":
+                service.write(f"model/{name}", b"%02d" % step)
+                yield 0.3
+            yield 2.4
+
+    service.start(program())
+    service.publish(8)
+    service.advance(3.9)  # the next scan finds b of one save, and a of the next
+    versions = service.publish(26)
+    assert [list(files.values()) for files in versions[-7:]] == [[b"%02d" % step] * 2 for step in range(5, 12)]
+
+
 def test_model_that_is_rewritten_quickly_is_published(tmp_path):
     service = Service(tmp_path, "model")
 
@@ -183,6 +231,19 @@ def test_next_attempts_publish_only_what_was_finished_and_unpublished(tmp_path):
     later.write("later.jsonl", b"row\n")
     later.run(30)
     assert [list(files) for files in later.restarted().publish(30)] == []
+
+
+def test_interruption_leaves_only_the_saves_that_are_known_to_have_ended(tmp_path):
+    service = Service(tmp_path, "*")
+    service.start(batches(service, 100, seconds=0.4))
+    service.publish(10.25)
+    service.write("flushed", b"row\n" * 3)
+    os.utime(service.out / "flushed", (1, 1))  # as after a rename, the ctime is later
+    published, (half,) = len(service.versions), service.opened
+    service.opened.clear()
+    service.offer(service.saves.after_interruption())
+    assert len(service.versions) > published + 1 and {"flushed": b"row\n" * 3} in service.versions
+    assert all(files.get(half) is None and b"row\n" * 3 in files.values() for files in service.versions)
 
 
 def test_successful_exit_completes_the_last_save(tmp_path):
