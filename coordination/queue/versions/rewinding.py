@@ -13,7 +13,7 @@ from typing import Annotated, TypeVar
 
 from typing_extensions import TypedDict
 
-from coordination.jobs.series import JobSeries
+from coordination.jobs.series import MARK, JobSeries
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
@@ -24,6 +24,12 @@ from coordination.responses import says
 
 T = TypeVar("T")
 VersionId = tuple[str, int]
+_HAS_READ_NEW = (
+    "SELECT 1 FROM tracked_jobs t CROSS JOIN jobs j USING (seq), json_each(CAST(j.spec AS TEXT), '$.inputs') i "  # noqa: S608
+    f"WHERE t.outcome = '{series.COMPLETED}' AND t.series = :key "
+    f"AND i.value ->> 'choice' = '{choices.NEW}' AND i.value ->> 'name' = :name "
+    f"""AND CAST(j.spec AS TEXT) ->> ('$.{MARK}.uses."' || :name || '"[1]') >= :used LIMIT 1"""
+)
 
 
 class Rewind(TypedDict):
@@ -63,13 +69,20 @@ class Rewinding:
         """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
         to the last version that its surviving publications have read."""
         for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
-            if (key in self._lost or key in self._regained) and _may_read_new(self._rules, kind, name, key):
+            if (key in self._lost or key in self._regained) and self._may_read_new(kind, name, key, used):
                 if surviving := self._surviving(key):
                     last = max(self._read_by(surviving, name), default=0)
                 else:
                     last = self._last_unaffected(self._lost[key], name)
                 if (last < used and key in self._lost) or (last > used and key in self._regained):
                     yield (kind, name, key), last
+
+    def _may_read_new(self, kind: str, name: str, key: str, used: int) -> bool:
+        """A series whose kind now has another window counts until it has run with that one, because a revert would
+        continue from the position that ``@new`` has reached."""
+        if _is_reader_or_absent(self._rules, kind, name, key):
+            return True
+        return bool(self._run(_HAS_READ_NEW, {"key": key, "name": name, "used": used}).fetchall())
 
     def _surviving(self, key: str) -> set[VersionId]:
         published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
@@ -101,11 +114,11 @@ class Rewinding:
     def _readers_of_new(self) -> Iterator[tuple[str, str, Mapping[tuple[str, str], int]]]:
         """The key of each, with the name that it reads and its `series.positions`. Some have left the definition."""
         readers = [(reader, name) for name, of_name in sorted(self._rules.readers.items()) for reader in of_name]
-        stored = self._run("SELECT kind, name, series, params FROM used_versions", ()).fetchall()
+        stored = self._run("SELECT kind, name, series, params, version FROM used_versions", ()).fetchall()
         others = [
             (JobSeries(kind, tuple(sorted(json.loads(params).items()))), name)
-            for kind, name, key, params in stored
-            if _may_read_new(self._rules, kind, name, key)
+            for kind, name, key, params, used in stored
+            if self._may_read_new(kind, name, key, used)
         ]
         seen = set[tuple[str, str]]()
         for n, (reader, name) in enumerate((*readers, *others)):
@@ -130,7 +143,7 @@ class Rewinding:
         return sorted(found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name))
 
 
-def _may_read_new(rules: KeepRules, kind: str, name: str, key: str) -> bool:
+def _is_reader_or_absent(rules: KeepRules, kind: str, name: str, key: str) -> bool:
     """A series that has left the definition counts too, because an operator may remove a trainer during a roll-back."""
     present = keep_rules.all_names(rules.former_names, kind)[0]
     reads = {(of, reader.key) for of, readers in rules.readers.items() for reader in readers if reader.kind == present}

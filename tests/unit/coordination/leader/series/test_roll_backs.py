@@ -175,6 +175,33 @@ async def test_reader_that_is_out_of_the_definition_is_rewound_too(fleet):
     assert fleet.run(await fleet.next("train"), "again")["inputs"]["batches"]["versions"] == "2"
 
 
+async def test_reader_that_has_another_window_for_a_while_is_rewound_too(fleet):
+    await fleet.define(TRAINER % 9)
+    await train(fleet, 2)
+    await fleet.define((TRAINER % 9).replace("@new", "@last2"))
+    assert fleet.roll_back("net", 1)["rewound"] == [{"series": "train", "name": "batches", "used": 1, "missing": ""}]
+    await fleet.revert(1)
+    assert fleet.run(await fleet.next("train"), "again")["inputs"]["batches"]["versions"] == "2"
+
+
+async def test_reader_that_has_another_window_for_a_while_is_told_of_a_restored_batch(fleet):
+    await fleet.define(TRAINER % 9)
+    fleet.put("model", "first", "withdrawn for a while")
+    await make(fleet, "batches", "model")
+    fleet.roll_back("model", 1)
+    await train(fleet)
+    await fleet.define((TRAINER % 9).replace("@new", "@last2"))
+    assert fleet.roll_back("model", 2)["rewound"] == [{"series": "train", "name": "batches", "used": 2, "missing": "1"}]
+
+
+async def test_former_reader_is_not_rewound_once_it_has_run_with_another_window(fleet):
+    await fleet.define(TRAINER % 9)
+    await train(fleet, 2)
+    await fleet.define((TRAINER % 9).replace("@new", "@last2"))
+    await train(fleet)
+    assert (fleet.roll_back("net", 1)["rewound"], await fleet.populate()) == ([], 0)
+
+
 async def test_batch_that_only_a_withdrawn_publication_has_read_is_reported(fleet):
     await fleet.define((TRAINER % 9).replace(", previous: net@latest", ""))
     fleet.put("model", "good")
