@@ -61,9 +61,9 @@ class Oracle:
                     self._on_queued(id, is_retried="reason" in event.fields)
                 else:
                     self._on_ended(self._ledger.jobs[id], OUTCOMES[event.type], command)
-        self._follow_versions(command)
+        moved = self._follow_versions(command)
         if isinstance(command, c.RollBack):
-            self._on_roll_back(command, result)
+            self._on_roll_back(command, result, moved)
         if isinstance(command, c.TrimSeries | c.Prune):
             self._follow_records()
 
@@ -177,21 +177,22 @@ class Oracle:
         version.marks = version.marks.union(command.add).difference(command.remove)
         self._world.note("version marked", version, sorted(version.marks))
 
-    def _on_roll_back(self, command: c.RollBack, plan: dict[str, Any]) -> None:
+    def _on_roll_back(self, command: c.RollBack, plan: dict[str, Any], moved: set[Version]) -> None:
         ledger = self._ledger
         target = ledger.history[command.name][command.version]
         self._world.note("roll-back undone" if plan["restored"] else "rolled back", target, plan)
         ledger.rolled_back, self._world.disturbed_at = self._state.applied_index, self._world.now
-        roll_backs.check(ledger, target, roll_backs.record(ledger, target))
+        roll_backs.check(ledger, target, roll_backs.record(ledger, target, moved))
         self.batches.on_roll_back(plan)
 
-    def _follow_versions(self, command: c.Command) -> None:
-        """Any entry might make, delete or withdraw a version."""
+    def _follow_versions(self, command: c.Command) -> set[Version]:
+        """Any entry might make, delete or withdraw a version. Returns those that it has withdrawn or restored."""
         known, now_ms = self._ledger.stored, self._state.now_ms
         found = {(name, number): (root, state) for name, number, root, state in self._reader.query(_VERSIONS, ())}
         gone = [version for key, version in known.items() if key not in found]
         shrunk = {version.name for version in gone if version.state == LIVE}
         self.retention.on_deleted(gone, command, now_ms)
+        moved = set()
         for key, (root, state) in found.items():
             version = known.get(key)
             if version is None or version.root != root:
@@ -200,5 +201,6 @@ class Oracle:
                 if not isinstance(command, c.RollBack):
                     raise Violation("versions", f"{type(command).__name__} has made {version} {state}")
                 version.state, version.withdrawn_ms = state, now_ms
-                shrunk.add(version.name)
-        self.retention.check_not_emptied(sorted(shrunk), command)
+                moved.add(version)
+        self.retention.check_not_emptied(sorted(shrunk | {version.name for version in moved}), command)
+        return moved
