@@ -2708,6 +2708,13 @@ FAULTS: dict[str, Fault] = {
         "False:",
         "tests/unit/coordination/leader/test_service_updates.py::test_withdrawn_model_gets_no_connections_and_its_service_restarts",
     ),
+    "a reader that returns to @new skips a restored batch": Fault(
+        "2b6b0de8a",
+        "coordination/queue/versions/rewinding.py",
+        "return bool(self._run(_HAS_READ_NEW,",
+        "return False and bool(self._run(_HAS_READ_NEW,",
+        "tests/unit/coordination/leader/series/test_roll_backs.py::test_reader_that_has_another_window_for_a_while_is_told_of_a_restored_batch",
+    ),
     "a member's roll-back withdraws the versions of others": Fault(
         "d39459778",
         "coordination/queue/versions/rolling_back.py",
