@@ -11,6 +11,7 @@ from coordination.jobs.values.output_paths import is_on_host
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
+from coordination.queue.tables.files import FileTable
 from coordination.queue.versions import choosing, descent, serving, stale_starts
 
 _UNFINISHED = (
@@ -83,7 +84,7 @@ def instances(run: RunStatement) -> list[ServiceInstance]:
         has_state = bool(spec.get("output_paths") or is_on_host(spec.get("cwd") or ""))
         has_state = has_state or bool(run(_HAS_SAVED, (seq,)).fetchall())
         fixed = serving.fixed_inputs(spec)
-        newer = ", ".join(filter(None, (_newer(run, id, given) for given in fixed)))
+        newer = ", ".join(filter(None, (_newer(run, id, given) for given in fixed))) or _missed(run, seq, spec)
         withdrawn = spec.get(serving.SPOILED_BY) or stale_starts.first_dropped(run, fixed)
         found.append(
             ServiceInstance._make([*columns, spec, has_state, newer, withdrawn, serving.awaited_name(run, spec)])
@@ -110,4 +111,16 @@ def _newer(run: RunStatement, id: str, given: Input) -> str:
     for version, root, *_ in choosing.rows_in(run, given["name"], current):
         if root != given.get("root") and not run(_IS_MAKER, (given["name"], version, id)).fetchall():
             return f"{given['name']}@{version}"
+    return ""
+
+
+def _missed(run: RunStatement, seq: int, spec: StoredSpec) -> str:
+    """The newest version of the name that a service continues, if it cannot publish until it has started from that.
+    It may be one of its own, which a user has restored."""
+    name = spec.get("publish", "")
+    own = [given for given in serving.fixed_inputs(spec) if given["name"] == name]
+    if own := [given for given in own if not choices.is_window(given["choice"])]:
+        newest = FileTable(run).newest(name)
+        if stale_starts.is_behind(run, seq, own, name, newest):
+            return f"{name}@{newest.version}" if newest.version else f"no version of {name}"
     return ""

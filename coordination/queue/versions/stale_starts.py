@@ -27,13 +27,18 @@ def why_stale(run: RunStatement, seq: int, kind: str, job: StoredSpec, name: str
     if name.startswith(name_of("")) or any(_follows_name(job, given) for given in own):
         if dropped := first_dropped(run, [given for given in inputs if given.get("choice") == choices.LATEST]):
             return f"it has read {dropped}, which was dropped by hand"
-        known = [given.get("newest", given["version"]) for given in own] or [0]
-        is_own = descent.publications(run, seq).get(name) == newest.version
-        if not (newest.version in known or newest.root in (given.get("root") for given in own) or is_own):
+        if is_behind(run, seq, own, name, newest):
             return outdated_start(name, max((given["version"] for given in own), default=0), newest.version)
     if MARK in job and series.is_superseded(run, kind, job[MARK]):
         return "the versions that triggered it have already been used"
     return ""
+
+
+def is_behind(run: RunStatement, seq: int, own: list[Input], name: str, newest: Version) -> bool:
+    """Whether a job has neither started from the newest version through its inputs `own`, nor published it last."""
+    known = [given.get("newest", given["version"]) for given in own] or [0]
+    is_own = descent.publications(run, seq).get(name) == newest.version
+    return not (newest.version in known or newest.root in (given.get("root") for given in own) or is_own)
 
 
 def _follows_name(job: StoredSpec, given: Input) -> bool:
