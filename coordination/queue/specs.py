@@ -96,7 +96,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     template: dict[str, list[str]]  # this and the next two: see `coordination.jobs.provenance`
     indirect: bool
     definition_version: int
-    started_under: int  # the definition in force when its inputs were chosen, if that is another
+    started_under: int  # the definition in force when its inputs were last chosen, if that is another
     stands_in_for: str  # see `versions.serving`
     spoiled_by: str  # likewise
     image_batch: str  # see `tables.image_pins`

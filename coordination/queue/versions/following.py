@@ -13,7 +13,7 @@ from coordination.jobs.records import Input
 from coordination.jobs.values import choices
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
-from coordination.queue.versions import choosing, descent
+from coordination.queue.versions import choosing, descent, making
 
 
 def followed_inputs(spec: Mapping[str, Any]) -> dict[str, Input]:
@@ -39,7 +39,8 @@ def move(run: RunStatement, seq: int, path: str, now_ms: int) -> bool:
     if needs_mark and origins.confines_untrusted_code(run):
         return False
     spec["inputs"] |= {path: chosen.input}
-    changes = {"inputs": spec["inputs"]} | ({origins.INPUT: path} if needs_mark else {})
+    changes: dict[str, Any] = {"inputs": spec["inputs"], "started_under": making.later_definition(run, spec)}
+    changes |= {origins.INPUT: path} if needs_mark else {}
     run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
     if needs_mark:
         origins.mark_attempt(run, seq, "", "")

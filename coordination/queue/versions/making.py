@@ -151,6 +151,12 @@ def definition_of(job: StoredSpec) -> int | None:
     return job.get("started_under", job.get(DEFINITION_VERSION, 0)) if job.get(RECURRING) else None
 
 
+def later_definition(run: RunStatement, job: StoredSpec) -> int | None:
+    """The value of ``started_under`` for a job that gets files now."""
+    in_force = keep_rules.definition_in_force(run)
+    return in_force if job.get(RECURRING) and in_force != job.get(DEFINITION_VERSION, 0) else None
+
+
 # -- a job that finishes -----------------------------------------------------------------------------------------------
 
 

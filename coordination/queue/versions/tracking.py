@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coordination.jobs.provenance import DEFINITION_VERSION
 from coordination.jobs.records import Input
 from coordination.jobs.series import MARK, WAS_STALE, place_of, series_of
 from coordination.jobs.spelling import RECURRING
@@ -18,7 +17,7 @@ from coordination.queue import origins, specs
 from coordination.queue.commands import AttemptDone, NewJob
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import choosing, descent, gaps, keep_rules, making, series, serving
+from coordination.queue.versions import choosing, descent, gaps, making, series, serving
 from coordination.queue.versions.choosing import Chosen, Gone, Window
 from coordination.queue.versions.series import COMPLETED, UNSUCCESSFUL
 
@@ -95,7 +94,7 @@ class Tracking:
                 raise Gone(f"there are no files for {path!r}: {error}") from None
             if with_descent and "versions" not in given:
                 chosen[path] = self._described(chosen[path], spec, now_ms, used)
-                changes["started_under"] = self._later_definition(spec)
+                changes["started_under"] = making.later_definition(self._run, spec)
         if chosen:
             changes["inputs"] = spec["inputs"] | {path: choice.input for path, choice in chosen.items()}
             untrusted = (path for path, choice in chosen.items() if choice.is_untrusted)
@@ -122,10 +121,6 @@ class Tracking:
         if choices.is_tag(given["choice"]) and given["name"] == spec.get("publish"):
             given = given | {"newest": choosing.select(self._run, given["name"], choices.LATEST, now_ms)[0]}
         return choice._replace(input=given)
-
-    def _later_definition(self, spec: StoredSpec) -> int | None:
-        in_force = keep_rules.definition_in_force(self._run)
-        return in_force if spec.get(RECURRING) and in_force != spec.get(DEFINITION_VERSION, 0) else None
 
     def with_warnings(self, seq: int, item: AttemptDone) -> AttemptDone:
         """For the successful attempt of a job in `unfinished`."""

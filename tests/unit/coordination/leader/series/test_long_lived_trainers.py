@@ -61,3 +61,15 @@ async def test_trainer_that_reads_a_tag_continues_after_an_upload_without_it(fle
     id = await started(fleet, (TRAINER % "good").replace("net@latest", "net@promoted"))
     fleet.put("net", "second")
     assert [restart_if_due(fleet, id), save(fleet, id, "third"), restart_if_due(fleet, id)] == [True, 3, False]
+
+
+async def test_last_model_before_a_deploy_stays_although_its_trainer_has_outlasted_that(fleet):
+    id = await started(fleet)
+    save(fleet, id, "good")
+    await fleet.define(TRAINER % "bad", replace=True)
+    fleet.run(await fleet.next("play"), "bad games")
+    fleet.apply(c.MoveWindow(fleet.clock.now, id, 1, "games"))
+    for generation in range(4):
+        save(fleet, id, f"bad {generation}")
+    await fleet.populate()
+    assert fleet.versions("net") == [1, 4, 5]
