@@ -116,10 +116,15 @@ def unfinished(run: RunStatement) -> list[tuple[int, str, StoredSpec]]:
 def mark_spoiled(run: RunStatement, user: str | None) -> None:
     """For the services that a new cut has reached. With a `user`, those of others keep running, but publish nothing."""
     for seq, _, spec in unfinished(run):
-        if learns(spec) and user in (None, spec.get("user")):
-            ancestors = descent.of_job(run, seq)
-            if cut := descent.first_cut(run, ancestors):
-                _change(run, seq, {SPOILED_BY: f"{cut.name}@{ancestors.highest[cut.name]}"})
+        if user in (None, spec.get("user")):
+            mark_if_spoiled(run, seq, spec)
+
+
+def mark_if_spoiled(run: RunStatement, seq: int, service: StoredSpec) -> None:
+    if learns(service):
+        ancestors = descent.of_job(run, seq)
+        if cut := descent.first_cut(run, ancestors):
+            _change(run, seq, {SPOILED_BY: f"{cut.name}@{ancestors.highest[cut.name]}"})
 
 
 def start_afresh(run: RunStatement, seq: int) -> bytes:

@@ -61,7 +61,9 @@ class Tracking:
     def retried(self, seq: int) -> None:
         """For any finished job that runs again."""
         if self._run("UPDATE tracked_jobs SET outcome = '' WHERE seq = ? RETURNING seq", (seq,)).fetchall():
-            self._open(seq, specs.parsed(self._spec(seq)))
+            self._open(seq, spec := specs.parsed(self._spec(seq)))
+            if "service" in spec:  # a roll-back marks only the unfinished ones
+                serving.mark_if_spoiled(self._run, seq, spec)
 
     def _open(self, seq: int, spec: StoredSpec) -> None:
         self.unfinished.add(seq)

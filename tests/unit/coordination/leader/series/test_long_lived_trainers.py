@@ -73,3 +73,13 @@ async def test_last_model_before_a_deploy_stays_although_its_trainer_has_outlast
         save(fleet, id, f"bad {generation}")
     await fleet.populate()
     assert fleet.versions("net") == [1, 4, 5]
+
+
+async def test_trainer_that_was_cancelled_during_a_roll_back_publishes_after_a_retry(fleet):
+    id = await started(fleet)
+    assert [save(fleet, id, "first"), save(fleet, id, "second")] == [1, 2]
+    fleet.apply(c.Cancel(fleet.clock.now, (id,), "by hand"))
+    fleet.roll_back("net", 1)
+    fleet.apply(c.Retry(fleet.clock.now, id))
+    fleet.start(id)
+    assert save(fleet, id, "third") == 3
