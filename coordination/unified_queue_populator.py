@@ -19,7 +19,7 @@ from http import HTTPStatus
 from coordination import live
 from coordination.answers import Answer, Count
 from coordination.daemon_types import DaemonState, DaemonType
-from coordination.errors import InvalidInput, Refused
+from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.kinds import Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
@@ -32,7 +32,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.ended_services import ExitingServices
 from coordination.leader.monitoring import failing_work, stagnation
 from coordination.leader.monitoring.flow_states import PopulatorView
-from coordination.queue.commands import NewJob
+from coordination.queue.commands import NewJob, Wake
 
 WAIT_SECONDS = 0.01
 MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
@@ -59,6 +59,7 @@ class Populator:
         self._totals = dict(totals or {})
         self._added_at: dict[str, tuple[int, int]] = {}  # kind -> (term, monotonic ms)
         self._filling = threading.Lock()  # not an asyncio lock, because operators' calls run on their own event loops
+        self._may_have_added = False  # whether a submission has timed out, and may still be committed
         self.last_populate_ms: int | None = None
         self.last_error: str | None = None
         self._added: list[tuple[int, int]] = []  # (unix ms, jobs), of the last hour
@@ -175,6 +176,9 @@ class Populator:
         if self.leads:
             await self._dispatcher.declare_work()
         added = await self.loops.turn(force=force)
+        if self._may_have_added:  # entries commit in order, so the counts include those jobs after this one
+            await self._dispatcher.propose(Wake(self._dispatcher.now_ms(), 0))
+            self._may_have_added = False
         counts = await self._counts()
         errors = []
         for name, have in sorted(counts.items()):
@@ -220,9 +224,13 @@ class Populator:
             return 0
         self._added_at.pop(want.kind, None)  # if the outcome stays unknown, only the queue knows the time
         key = f"populator-{secrets.token_hex(12)}"
-        answer = await self._dispatcher.submitter.submit(
-            want.jobs, batch=True, key=key, digest="", user="populator", by="populator"
-        )
+        try:
+            answer = await self._dispatcher.submitter.submit(
+                want.jobs, batch=True, key=key, digest="", user="populator", by="populator"
+            )
+        except OutcomeUnknown:
+            self._may_have_added = True
+            raise
         self._added_at[want.kind] = (self._dispatcher.terms_begun, self._dispatcher.mono_ms())
         return sum(answer["created"])
 
