@@ -60,10 +60,14 @@ class Rewinding:
         self._positions = dict(self._new_positions())
 
     def carry_out(self) -> dict[str, int]:
-        """Returns all positions afterwards, by name and series. The cut keeps them for a later restoration."""
-        for row, used in self._positions.items():
-            self._run("UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?", (used, *row))
-        return dict(self._run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
+        """Returns all positions, by name and series. The cut keeps them for a later restoration. For a reader that
+        moves forward it is the old one, because that reader has not read the withdrawn versions that it passes."""
+        lowest = dict(self._run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
+        for (kind, name, key), used in self._positions.items():
+            update = "UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?"
+            self._run(update, (used, kind, name, key))
+            lowest[f"{name} {key}"] = min(used, lowest[f"{name} {key}"])
+        return lowest
 
     def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
         """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns

@@ -241,6 +241,20 @@ async def test_restored_batch_whose_publication_stays_withdrawn_is_reported(flee
     assert fleet.roll_back("model", 2)["rewound"] == [{"series": "train", "name": "batches", "used": 3, "missing": "2"}]
 
 
+async def test_restored_batch_that_the_roll_back_itself_has_passed_is_reported(fleet):
+    await fleet.define((TRAINER % 1).replace(", previous: net@latest", ""))
+    fleet.put("batches", "first", "never read")
+    fleet.roll_back("batches", 1)
+    await train(fleet)
+    fleet.roll_back("batches", 2)
+    assert fleet.roll_back("batches", 3)["rewound"][0]["used"] == 3
+    await train(fleet)
+    await fleet.populate()
+    assert fleet.roll_back("batches", 2)["rewound"] == [
+        {"series": "train", "name": "batches", "used": 2, "missing": "2"}
+    ]
+
+
 async def test_running_reader_that_would_skip_a_restored_batch_starts_again(fleet):
     await fleet.define(TRAINER % 9)
     fleet.put("model", "first")
