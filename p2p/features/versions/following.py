@@ -203,15 +203,17 @@ def _statuses(top: Path) -> dict[Path, os.stat_result]:
 
 
 def _date_after(folder: Path, earlier_ns: int) -> int:
-    """Moves the times in a version's folder forward, if its files are not later than `earlier_ns`. They keep their
-    order. Some programs compare whole seconds. Returns the time of its newest file."""
-    statuses = _statuses(folder)
-    times = [status.st_mtime_ns for status in statuses.values() if not stat.S_ISDIR(status.st_mode)] or [earlier_ns]
-    least_ns = max(min(earlier_ns + 10**9, time.time_ns()), earlier_ns + 10**6)
-    if shift_ns := max(least_ns - min(times), 0):
-        for path, status in statuses.items():
-            input_times.set_time(bytes(path), status.st_mtime_ns + shift_ns)
-    return max(times) + shift_ns
+    """Moves those times in a version's folder forward that are not later than `earlier_ns`. They keep their order. Some
+    programs compare whole seconds. Returns the time of its newest file."""
+    least_ns, newest_ns = max(min(earlier_ns + 10**9, time.time_ns()), earlier_ns + 10**6), earlier_ns
+    for rank, (path, status) in enumerate(sorted(_statuses(folder).items(), key=lambda item: item[1].st_mtime_ns)):
+        mtime_ns = max(status.st_mtime_ns, least_ns + rank * 1_000)
+        if mtime_ns != status.st_mtime_ns or status.st_atime_ns > status.st_ctime_ns:
+            with suppress(OSError):  # some file systems cannot set the time of a link
+                os.utime(path, ns=(0, mtime_ns), follow_symlinks=False)  # see `_reads`
+        if not stat.S_ISDIR(status.st_mode):
+            newest_ns = mtime_ns
+    return newest_ns
 
 
 def _reads(files: Mapping[int, os.stat_result]) -> list[bool]:
