@@ -43,6 +43,11 @@ def place_of(key: str) -> str:
     return key.rpartition("#")[0] + "#"
 
 
+def series_of(key: str) -> str:
+    """Any other service is a series of its own."""
+    return key.rsplit("#", 2)[0] if key.startswith(PREFIX) else key
+
+
 def may_overlap(kind: Kind) -> bool:
     """Whether a new instance may start while its predecessor runs."""
     return not (kind.outputs or is_on_host(kind.cwd or "") or kind.fence == "strict" or kind.nodes > 1)

@@ -12,7 +12,7 @@ Letting the stand-in succeed the service would load each model only once. But th
 take files from would then change with every version.
 
 After a deploy, the populator submits a successor for each instance (`coordination.jobs.instances`), and that takes the
-part of the stand-in. Of the services that share a name, only one at a time stops without another to take its place.
+part of the stand-in. Of the instances of a series, only one at a time stops without another to take its place.
 
 Each turn derives the next step from the queue and the leases, so a new leader continues where the last one stopped.
 What this class remembers only chooses the moment.
@@ -80,7 +80,7 @@ class ServiceUpdates:
         self._since: dict[tuple[str, int, str], int] = {}  # when a condition of an attempt became true
         self._seen: set[tuple[str, int, str]] = set()  # those that are true in this turn
         self._leaving: set[str] = set()  # likewise, the instances that get no new connections
-        self._by_name: dict[tuple[str | None, str | None], list[ServiceInstance]] = {}  # likewise
+        self._by_series: dict[str, list[ServiceInstance]] = {}  # likewise
         self._has_listened: set[str] = set()
         self._restarts = Counter[str]()
         self._last_stand_in: dict[str, tuple[str, int]] = {}  # by service: for which versions, and when
@@ -92,9 +92,9 @@ class ServiceUpdates:
         self._leader.rounds.stand_ins = frozenset(instance.seq for instance in stand_ins.values())
         served = [instance for instance in found if not instance.stands_in_for]
         self._seen, self._leaving = set(), set()
-        self._by_name = defaultdict(list)
+        self._by_series = defaultdict(list)
         for service in served:
-            self._by_name[_name_of(service)].append(service)
+            self._by_series[of_kinds.series_of(service.key)].append(service)
         outdated = self._outdated(served)
         self._leader.rounds.room.temporary = self._leader.rounds.stand_ins | {old.seq for old, _ in outdated.values()}
         steps = [step for old, successor in outdated.values() for step in self._replace(old, successor)]
@@ -181,10 +181,10 @@ class ServiceUpdates:
         return has_failed_here and lease is not None and _has_fixed_port(old, lease)
 
     def _may_stop_alone(self, service: ServiceInstance) -> bool:
-        """False while another service of its name is stopping, starting or failing."""
+        """False while another instance of its series is stopping, starting or failing."""
         if (service.id, service.attempt, "leaving") in self._since:
             return True
-        others = [other for other in self._by_name[_name_of(service)] if other is not service]
+        others = [other for other in self._by_series[of_kinds.series_of(service.key)] if other is not service]
         others = [other for other in others if of_kinds.place_of(other.key) != of_kinds.place_of(service.key)]
         is_changing = (
             other.id in self._leaving
@@ -288,10 +288,6 @@ class ServiceUpdates:
         self._has_listened &= served
         self._restarts = Counter({id: n for id, n in self._restarts.items() if id in served})
         self._last_stand_in = {id: last for id, last in self._last_stand_in.items() if id in served}
-
-
-def _name_of(service: ServiceInstance) -> tuple[str | None, str | None]:
-    return service.spec.get("user"), service.spec.get("name")
 
 
 def _runs_alone(service: ServiceInstance) -> bool:

@@ -14,14 +14,9 @@ from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.files import FileTable
 from coordination.queue.versions import choosing, descent, serving, stale_starts
 
-_UNFINISHED = (
-    "FROM jobs INDEXED BY jobs_unique "
-    "WHERE unique_key IS NOT NULL AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
-    "AND unique_key >= ?1 AND unique_key < ?1 || char(1114111)"
-)
 _TRACKED = (
     "SELECT seq, id, unique_key, state, reason, attempt, failures, failed_on, worker, error, exit_code, spec "  # noqa: S608
-    f"{_UNFINISHED} AND EXISTS (SELECT 1 FROM tracked_jobs t WHERE t.seq = jobs.seq) "
+    f"{serving.FROM_UNFINISHED} AND EXISTS (SELECT 1 FROM tracked_jobs t WHERE t.seq = jobs.seq) "
     "AND EXISTS (SELECT 1 FROM meta WHERE key = 'descent')"
 )
 # The second range of keys repeats the condition of the partial index, so that SQLite uses it.
@@ -93,7 +88,7 @@ def instances(run: RunStatement) -> list[ServiceInstance]:
 
 
 def instances_of_kinds(run: RunStatement) -> list[KindInstance]:
-    rows = run(f"SELECT unique_key, kind, state, reason {_UNFINISHED}", (PREFIX, services.UNLIMITED))
+    rows = run(f"SELECT unique_key, kind, state, reason {serving.FROM_UNFINISHED}", (PREFIX, services.UNLIMITED))
     return [KindInstance(*row) for row in rows.fetchall()]
 
 

@@ -255,6 +255,8 @@ class Submission:
             values["max_attempts"] = services.UNLIMITED
             if spec.publish is not None:
                 self._voters.require_upgrade("a service with `publish`")
+            if instance:
+                self._voters.require_upgrade("a kind that is a service")
         elif spec.interactive:
             idle = IDLE_SECONDS if spec.idle_seconds is None else spec.idle_seconds
             values |= {"max_attempts": 1, "preemptible": bool(spec.preemptible), "idle_seconds": idle}

@@ -227,7 +227,7 @@ class RollBack:
     def _reached_learners(self) -> Iterator[tuple[int, str, specs.StoredSpec]]:
         """The services that have followed or published something that this roll-back takes."""
         for seq, id, spec in self._services:
-            if serving.learns(spec) and any(cut.takes(descent.of_job(self._run, seq).highest) for cut in self._cuts):
+            if serving.is_reached(self._run, seq, spec, self._cuts):
                 yield seq, id, spec
 
     def _is_renewable(self, service: specs.StoredSpec) -> bool:
@@ -296,7 +296,7 @@ class RollBack:
             _withdraw(run, found, series_of(run, found, "lineage"), n, now_ms)
         for found in self._restored:
             _restore(run, files, found)
-        serving.mark_spoiled(run, self._command.user if self._command.only_own else None)
+        serving.mark_spoiled(run, self._cuts, self._command.user if self._command.only_own else None)
 
 
 def _withdraw(run: RunStatement, version: VersionId, key: str, cut: int, now_ms: int) -> None:
@@ -343,8 +343,8 @@ def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Ref
             return Refused(409, f"that would empty {name}, from which a trainer continues; {ALLOW_EMPTY}", field="name")
     dropped = files.drop(command)
     if command.by_hand and not isinstance(dropped, Refused) and version == newest > 0 and not command.alone:
-        descent.add_cut(run, Cut(0, name, version - 1))
-        serving.mark_spoiled(run, command.user if command.only_own else None)
+        descent.add_cut(run, cut := Cut(0, name, version - 1))
+        serving.mark_spoiled(run, [cut], command.user if command.only_own else None)
     return dropped
 
 

@@ -10,7 +10,7 @@ marks it as *spoiled*, and its next attempt starts without those files.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coordination.jobs.grids import fill
@@ -39,10 +39,10 @@ _NOT_COPIED = (
     MARK, RECURRING, specs.AWAITS, "depends_on", "depends_on_list", "notify", "rerun_of", "started_under",
     "uncounted", "untrusted_attempts", SPOILED_BY, *_ABOUT_SAVED_FILES,
 )  # fmt: skip
-_UNFINISHED = (
-    "SELECT seq, id, spec FROM jobs INDEXED BY jobs_unique WHERE unique_key IS NOT NULL "
+FROM_UNFINISHED = (
+    "FROM jobs INDEXED BY jobs_unique WHERE unique_key IS NOT NULL "
     "AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
-    "AND unique_key >= ?1 AND unique_key < ?1 || char(1114111) ORDER BY seq"
+    "AND unique_key >= ?1 AND unique_key < ?1 || char(1114111)"
 )
 # It may rightly publish the same again, as a repeated training does.
 _FORGET_WITHDRAWN = (
@@ -109,14 +109,19 @@ def learns(spec: StoredSpec) -> bool:
 
 def unfinished(run: RunStatement) -> list[tuple[int, str, StoredSpec]]:
     """The number, id and spec of each unfinished service."""
-    rows = run(_UNFINISHED, (services.KEY_PREFIX, services.UNLIMITED)).fetchall()
+    query = f"SELECT seq, id, spec {FROM_UNFINISHED} ORDER BY seq"
+    rows = run(query, (services.KEY_PREFIX, services.UNLIMITED)).fetchall()
     return [(seq, id, specs.parsed(spec)) for seq, id, spec in rows]
 
 
-def mark_spoiled(run: RunStatement, user: str | None) -> None:
-    """For the services that a new cut has reached. With a `user`, those of others keep running, but publish nothing."""
+def is_reached(run: RunStatement, seq: int, service: StoredSpec, cuts: Sequence[descent.Cut]) -> bool:
+    return learns(service) and any(cut.takes(descent.of_job(run, seq).highest) for cut in cuts)
+
+
+def mark_spoiled(run: RunStatement, cuts: Sequence[descent.Cut], user: str | None) -> None:
+    """For the services that new cuts have reached. With a `user`, those of others keep running, but publish nothing."""
     for seq, _, spec in unfinished(run):
-        if user in (None, spec.get("user")):
+        if user in (None, spec.get("user")) and is_reached(run, seq, spec, cuts):
             mark_if_spoiled(run, seq, spec)
 
 

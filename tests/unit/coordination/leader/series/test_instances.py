@@ -8,6 +8,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.values.services import NO_PORT, Readiness
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.service_updates import SHORT_DRAIN_MS, ServiceUpdates
+from coordination.leader.voters import Voters
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import RUNNING, Snapshot
@@ -192,6 +193,25 @@ async def test_replicas_without_room_are_replaced_one_at_a_time(cluster):
     cluster.listens.update(cluster.jobs)
     await cluster.settle(3 * SHORT_DRAIN_MS // 1_000)
     assert [job["command"] for job in cluster.running()] == [["./other"]] * 2
+
+
+async def test_endpoint_that_stops_first_does_not_wait_for_another_run(cluster):
+    endpoint = ENDPOINT.replace("best-a@latest}", '"best-{run}@latest"}\n    outputs: [log]')
+    await cluster.start(LOOP + endpoint.replace("pending: 1", "pending: 2, vary: {run: [a, b]}"))
+    for model in (1, 2):
+        cluster.fleet.put("best-a", model)
+        await cluster.settle(3 * SHORT_DRAIN_MS // 1_000)
+        cluster.listens.add((job := cluster.one("endpoint"))["id"])
+        assert job["inputs"]["best"]["version"] == model
+        await cluster.settle(1)
+
+
+async def test_instances_wait_until_all_voters_are_upgraded(fleet):
+    await fleet.elect("kinds: {web: {service: true, command: [./serve], populate: {pending: 1}}}")
+    fleet.dispatcher.voters = lambda: Voters(False, ("n2",))
+    fleet.populator.when_ready(lambda: None)
+    await fleet.populate()
+    assert fleet.ids("web") == []
 
 
 async def test_successor_gets_the_outputs_that_are_not_published(cluster):
@@ -380,5 +400,7 @@ async def test_member_cannot_take_the_files_of_anothers_service(cluster):
     await cluster.settle()
     job = cluster.one("command")
     assert cluster.fleet.roll_back("net", 1, user="ann", only_own=True)["jobs_of_others"] == [job["id"]]
+    cluster.fleet.put("other", 1, 2)
+    cluster.fleet.roll_back("other", 1)
     await cluster.settle()
     assert cluster.one("command") == job and await cluster.window(job, "2") == ("1", [1])
