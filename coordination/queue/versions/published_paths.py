@@ -29,6 +29,9 @@ _REMEMBER = (
     "INSERT INTO published_paths SELECT ?1, coalesce(max(n), 0) + 1, ?2, ?3, ?4, ?5, ?6, ?7, ?8 "
     "FROM published_paths WHERE seq = ?1 RETURNING n"
 )
+_HISTORY = (
+    "SELECT path, mtime_ns, n, version FROM published_paths WHERE seq = (SELECT seq FROM jobs WHERE id = ?) ORDER BY n"
+)
 _HAS_EQUAL = "SELECT 1 FROM published_paths WHERE content = ? AND name = ? AND version >= ? LIMIT 1"
 
 
@@ -43,7 +46,7 @@ class Outcome(NamedTuple):
 class History(NamedTuple):
     """What a service has published, so that a worker need not read those files again."""
 
-    saves: list[tuple[bytes, int]]  # each path with its `SavedPath.mtime_ns`
+    saves: list[tuple[bytes, int, bool]]  # each path, its `SavedPath.mtime_ns`, and whether it became a version
     forgotten_ns: int  # all saves up to this time are settled, but are no longer listed
 
 
@@ -98,7 +101,7 @@ def _note_verdict(run: RunStatement, maker: making.Maker, name: str, version: in
 
 
 def history(run: RunStatement, id: str) -> History:
-    query = "SELECT path, mtime_ns, n FROM published_paths WHERE seq = (SELECT seq FROM jobs WHERE id = ?) ORDER BY n"
-    rows = run(query, (id,)).fetchall()
+    rows = run(_HISTORY, (id,)).fetchall()
     is_cut = bool(rows) and rows[0][2] > 1
-    return History([(path, mtime_ns) for path, mtime_ns, _ in rows], min(row[1] for row in rows) if is_cut else 0)
+    saves = [(path, mtime_ns, version > 0) for path, mtime_ns, _, version in rows]
+    return History(saves, min(row[1] for row in rows) if is_cut else 0)

@@ -1,7 +1,8 @@
 """Offers the saves of this node's services to the leader, once other nodes have their copies.
 
 The leader recognizes a save that it has had, so an offer is simply repeated after any doubt. While a reader of the
-versions is too far behind, the service's processes are stopped with SIGSTOP, so that it stays loaded.
+versions is too far behind, the service's processes are stopped with SIGSTOP, so that it stays loaded. The pauses of
+`p2p.runner.pauses` would not do, because they end when the node restarts.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ log = logging.getLogger(__name__)
 SCAN_SHARE = 0.03  # of one core
 POLL_SECONDS = 2.0  # for the order to pause or to continue, while there is nothing to offer
 AGAIN_SECONDS = 5.0  # after a failure
+LAST_OFFER_SECONDS = 30.0  # how long the saves of a program that has exited wait for a leader
 
 
 class Publishing(AttemptHook):
@@ -52,7 +54,7 @@ class Publishing(AttemptHook):
     async def after_service(self, job: LocalJob, *, is_successful: bool) -> None:
         self.watch(job)
         if (publisher := self._by_attempt.get(job.key)) is not None:
-            await publisher.finish(ServiceSaves.after_exit if is_successful else ServiceSaves.after_interruption)
+            await publisher.finish(is_successful=is_successful)
 
     async def _run(self, job: LocalJob) -> None:
         try:
@@ -84,12 +86,16 @@ class _Publisher:
         if self._saves is not None:
             await self._files.run(self._saves.close)
 
-    async def finish(self, find: Callable[[ServiceSaves], list[bytes]]) -> None:
-        """Publishes the last saves of a program that has exited."""
-        self._pause = ""
-        while await self._guarded(find) and self._saves and not (self._pause or self._problem):
-            if not await self._files.run(find, self._saves):
+    async def finish(self, *, is_successful: bool) -> None:
+        """Publishes the last saves of a program that has exited. After an interruption it does not wait for a leader,
+        because the last snapshot is more urgent."""
+        find = ServiceSaves.after_exit if is_successful else ServiceSaves.after_interruption
+        self._pause, self._problem = "", ""
+        until = time.monotonic() + (LAST_OFFER_SECONDS if is_successful else 0)
+        while (has_worked := await self._guarded(find)) or time.monotonic() < until:
+            if self._saves is None or self._pause or self._problem or not await self._files.run(find, self._saves):
                 return
+            await asyncio.sleep(0 if has_worked else SCAN_SECONDS)
 
     async def _guarded(self, find: Callable[[ServiceSaves], list[bytes]]) -> bool:
         """Takes one turn, and returns whether it went well."""
@@ -110,12 +116,12 @@ class _Publisher:
 
     async def _turn(self, find: Callable[[ServiceSaves], list[bytes]]) -> None:
         saves, job = await self._open(), self._job
-        paths = [] if self._pause else await self._files.run(find, saves)
+        paths = await self._files.run(find, saves) if self._pause == "" else []
         if not paths and time.monotonic() - self._asked_at < POLL_SECONDS:
             return
         stored = await self._files.run(saves.store, paths) if paths else []
-        if stored and not (await self._is_trusted(has_exited=find != self._scan)):
-            return
+        if stored and not await self._is_trusted(has_exited=find != self._scan):
+            raise Postponed("the program has stopped, or its GPU has failed")
         await self._replicate(stored)
         self._asked_at = time.monotonic()
         outcomes, keep, pause = await self._leader.publish(self._files.node, *job.key, stored)
@@ -126,8 +132,7 @@ class _Publisher:
         await self._set_pause(saves, pause)
         if keep and outcomes:
             await self._files.run(saves.delete_old, keep)
-        if not all(outcome.is_settled for outcome in outcomes) or (paths and not stored):
-            self._problem = self._problem or "a file is unreadable, or a link leads out of its output"
+        if not all(outcome.is_settled for outcome in outcomes):
             await asyncio.sleep(AGAIN_SECONDS)
 
     async def _open(self) -> ServiceSaves:
@@ -163,15 +168,16 @@ class _Publisher:
         earlier, self._pause = self._pause, pause
         if pause and not self._job.is_ending:
             await self._files.run(self._signal, signal.SIGSTOP)
-        elif earlier != "":
-            await self._files.run(self._signal, signal.SIGCONT)
-            if earlier:
-                saves.note_resumed()
+        elif earlier != "" and await self._files.run(self._signal, signal.SIGCONT):
+            saves.note_resumed()
 
-    def _signal(self, number: int) -> None:
-        for process in self._snapshots.members(self._job).processes():
-            if (process.state == "T") == (number == signal.SIGCONT):
-                signal_exactly(process.pid, process.start, number)
+    def _signal(self, number: int) -> bool:
+        """Returns whether any process was in the other state."""
+        processes = self._snapshots.members(self._job).processes()
+        chosen = [process for process in processes if (process.state == "T") == (number == signal.SIGCONT)]
+        for process in chosen:
+            signal_exactly(process.pid, process.start, number)
+        return bool(chosen)
 
     def _show(self) -> None:
         name = self._job.spec.publish or ""

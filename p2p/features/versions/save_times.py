@@ -1,14 +1,14 @@
 """Guesses when the save of a published path is complete, from the earlier saves that match the same output. Pure.
 
 Programs do not announce their saves, and one may close its files and continue later. A save counts as complete once it
-has rested for twice the longest pause that was ever seen within a save of that output. Until a save is known to have
-ended, the wait is longer. If a guess is too early, the rest of the save is published as the next version, and the pause
-is remembered. Times are monotonic seconds.
+has rested for twice the longest pause that was seen within the recent saves of that output. Until a save is known to
+have ended, the wait is longer. If a guess is too early, the rest of the save is published as the next version, and the
+pause is remembered. Times are monotonic seconds.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Set
 from dataclasses import dataclass, field
 
@@ -17,6 +17,7 @@ from p2p.worker.snapshots.doubts.open_files import is_model
 
 SCAN_SECONDS = 0.25
 LEAST_REST_SECONDS = 1.0  # a program that fails in the middle of a save has usually exited by then
+RECENT_SAVES = 5
 
 
 @dataclass
@@ -39,15 +40,22 @@ class Save:
 class Habits:
     """What the saves of one output have shown."""
 
-    inner_pause: float = 0.0  # the longest
+    pauses: deque[float] = field(default_factory=lambda: deque([0.0], RECENT_SAVES + 1))  # the longest within each
     interval: float = float("inf")  # the last rest between two saves
     parts: Counter[bytes] | None = None  # of the last save, once one has ended
+
+    @property
+    def inner_pause(self) -> float:
+        return max(self.pauses)
+
+    def note_start(self) -> None:
+        self.pauses.append(0.0)
 
     def note_step(self, save: Save, at: float, scanned_at: float) -> None:
         """A save has continued. After the last scan that found it at rest, it may have been open."""
         if not save.open:
             pause = min(at, scanned_at + SCAN_SECONDS) - save.busy_at
-            self.inner_pause = min(max(self.inner_pause, pause), timing.LONGEST_QUIET_SECONDS)
+            self.pauses[-1] = min(max(self.pauses[-1], pause), timing.LONGEST_QUIET_SECONDS)
 
     def note_replacement(self, save: Save, at: float) -> None:
         """The next save has begun at this time, and has overwritten or deleted this one."""

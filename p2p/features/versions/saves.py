@@ -46,6 +46,7 @@ class _Match:
     last: Save | None = None  # the save that was published last
     published: Listing | None = None  # the files of that save, if all of them were published
     first: bytes | None = None  # the file with which its first save began
+    unreadable: bytes = b""  # a file that the last capture lacked; the path is tried again when it changes
     obstacle: str = ""  # what keeps it from being published, however long it rests
 
 
@@ -68,6 +69,7 @@ class ServiceSaves:
         self._stored: dict[bytes, Listing] = {}  # the files of the saves that `store` has returned
         self._rewrites: dict[bytes, int] = {}  # by file, as `Growth` had counted them at the last scan
         self._scanned_at = float("-inf")  # before the present scan
+        self._resumed_at = float("-inf")
         self._alive_at = float("inf")  # the last scan before the program was known to have stopped
         self._newest: dict[str, float] = {}  # by output, when the newest unpublished save began
         self._recall(history)
@@ -76,11 +78,16 @@ class ServiceSaves:
         """What is there already may have been given to the job, or have been published before a restart."""
         self._activity.look()
         spared = InheritedFiles.read(self._job).unclosed(self._activity.listing)
-        known = set(history.saves)
+        known = {(path, mtime_ns): is_published for path, mtime_ns, is_published in history.saves}
+        latest_ns, has_withheld = dict(sorted(known)), not all(known.values())
         for path, pattern, files in published.matches(self._job, self._activity.listing):
             newest, is_spared = _newest_ns(files), files.keys() <= spared.keys()
-            if (_plain(path), newest) in known or (newest <= history.forgotten_ns and not is_spared):
-                self._matches[path] = _Match(pattern, files, published=files)
+            if newest <= latest_ns.get(_plain(path), -1):  # it is less if the program has deleted the newest file
+                self._matches[path] = _Match(
+                    pattern, files, published=files if known.get((_plain(path), newest)) else None
+                )
+            elif newest <= history.forgotten_ns and not is_spared:
+                self._matches[path] = _Match(pattern, files, published=None if has_withheld else files)
             elif given := {file: stamp for file, stamp in files.items() if file in spared}:
                 self._matches[path] = _Match(pattern, given)
 
@@ -119,7 +126,7 @@ class ServiceSaves:
 
     def _note_changes(self, path: bytes, match: _Match, files: Listing) -> None:
         """Deleting files makes no save, because programs delete their old checkpoints file by file."""
-        earlier, match.files = match.files, files
+        earlier, match.files, match.unreadable = match.files, files, b""
         if not earlier.keys() <= files.keys():
             match.last = None
             if match.save is not None:
@@ -139,6 +146,7 @@ class ServiceSaves:
         if save is None or (is_rewritten and file not in save.open and (file in save.files or file == match.first)):
             if save is not None and file in save.files:
                 habits.note_replacement(save, at)
+            habits.note_start()
             save = Save(began_at, at)
         else:  # also if it was published too early
             habits.note_step(save, at, self._scanned_at)
@@ -154,7 +162,7 @@ class ServiceSaves:
     def _changed_at(self, stamp: Stamp) -> float:
         """A rename changes only the ctime, and a program may set the mtime to anything."""
         latest = stamp._replace(mtime_ns=max(stamp.mtime_ns, stamp.ctime_ns))
-        return min(self._activity.written_at(latest), self._clock())
+        return min(max(self._activity.written_at(latest), self._resumed_at), self._clock())
 
     def _obstacle(self, path: bytes, match: _Match, save: Save) -> str:
         activity = self._activity
@@ -164,6 +172,8 @@ class ServiceSaves:
         save.open = {file.removeprefix(path) for file in opened}
         if opened:
             return f"{user_path(opened[0])} is open for writing"
+        if match.unreadable:
+            return f"{user_path(match.unreadable)} is unreadable, or is a link that leads out of its output"
         if published.is_draft(path, match.pattern):
             return f"{user_path(path)} has a temporary name"
         if cut := [file for file in match.files if activity.growth.is_whole(file) is False]:
@@ -211,8 +221,9 @@ class ServiceSaves:
 
     def note_resumed(self) -> None:
         """The time for which the program was paused is no rest, and no pause within a save."""
+        self._resumed_at = self._clock()
         for _, _, save in self._unpublished():
-            save.busy_at = self._clock()
+            save.busy_at = self._resumed_at
 
     def problem(self) -> str:
         """Why a path has been waiting for long, or ""."""
@@ -251,7 +262,7 @@ class ServiceSaves:
             lost = [file for file in its_files if file in files.skipped and not its_files[file].is_link]
             lost += [link for link in result.dead_links if not names.is_plain_log(link)]
             if lost or not its_files.keys() <= files.listing.keys():
-                self._matches[path].obstacle = f"{user_path(min(lost or [path]))} is unreadable, or leads elsewhere"
+                self._matches[path].unreadable = min(lost, default=b"")
                 continue
             self._capture.keep(files, [tree := result.tree])
             content = hashlib.blake2b(b"".join(sorted(entry.content for entry in tree.entries)), digest_size=12)

@@ -42,13 +42,13 @@ class Service(Attempt):
                 self.saves.delete_old(keep)
         return self.versions
 
-    def offer(self, paths):
+    def offer(self, paths, is_published=True):
         for saved in self.saves.store(paths) if paths else ():
             entries = self.store.tree(saved.root).entries
             files = {entry.path.decode()[4:]: self.store.read_object(entry.object, entry.size) for entry in entries}
             self.versions.append(files)
-            self.history.append((saved.path, saved.mtime_ns))
-            self.saves.note_settled(saved, is_published=True)
+            self.history.append((saved.path, saved.mtime_ns, is_published))
+            self.saves.note_settled(saved, is_published=is_published)
 
     def restarted(self):
         patterns = (pattern[4:] for pattern in self.job.spec.published)
@@ -208,6 +208,59 @@ def test_given_files_are_neither_published_nor_deleted_and_old_saves_are_deleted
     service.restart_node()
     assert len(service.publish(10, keep=1)) == 6
     assert sorted(read(service.out)) == ["4.jsonl", "model", "uploaded.jsonl"]
+
+
+def checkpoints(service, pause=lambda step: 1, folder="checkpoint-{}"):
+    for step in range(100):
+        service.write(f"{folder.format(step)}/model.pt", b"%02d" % step)
+        yield pause(step)
+        service.write(f"{folder.format(step)}/optimizer.pt", b"%02d" % step)
+        yield 12
+
+
+def test_checkpoint_that_the_program_has_pruned_is_not_published_again(tmp_path):
+    service = Service(tmp_path, "checkpoint-*")
+    service.start(checkpoints(service))
+    assert len(service.publish(20)) == 2
+    service.delete("checkpoint-0/optimizer.pt")
+    service.restart_node()
+    assert [len(files) for files in service.publish(18)] == [2] * 3
+
+
+def test_pause_is_no_rest_for_a_save_that_began_just_before_it(tmp_path):
+    service = Service(tmp_path, "checkpoint-*")
+    service.start(checkpoints(service))
+    service.publish(25.5)
+    service.advance(0.6)
+    service.now, service._resumes_at = service.now + 30, service._resumes_at + 30
+    service.saves.note_resumed()
+    assert [len(files) for files in service.publish(20)] == [2] * 4
+
+
+def test_one_slow_save_is_forgotten(tmp_path):
+    service = Service(tmp_path, "model")
+    service.start(checkpoints(service, lambda step: 7 if step == 2 else 0.1, "model"))
+    assert list(service.publish(135)[-1].values()) == [b"10"] * 2
+
+
+def test_unreadable_save_is_named_and_not_tried_again(tmp_path):
+    service = Service(tmp_path, "*")
+    service.publish(1)
+    service.write("0/config", b"text")
+    (service.out / "0/base").symlink_to(tmp_path / "absent")
+    service._touch(service.out / "0/base")
+    assert service.publish(61) == service.saves.scan() == [] and "0/base' is unreadable" in service.saves.problem()
+
+
+def test_withheld_save_is_not_deleted_after_a_restart(tmp_path):
+    service = Service(tmp_path, "*")
+    service.publish(1)
+    service.write("withheld", b"row")
+    service.offer(service.saves.after_exit(), is_published=False)
+    service.write("published", b"row")
+    service.publish(5)
+    service.restart_node()
+    assert len(service.publish(5, keep=1)) == 2 and sorted(read(service.out)) == ["published", "withheld"]
 
 
 def test_path_that_changes_after_its_publication_is_not_deleted(tmp_path):
