@@ -34,7 +34,7 @@ class QueueHealthInputs:
     since_completion: float | None
     since_pending: float | None  # how long work has been pending continuously
     depth_over_for: float  # how long the depth has been over its limit
-    over_quota: int = 0  # pending jobs that their quotas hold back, which is no sign of trouble
+    held_back: int = 0  # pending jobs that are no sign of trouble: those over a quota, and surplus instances
     in_progress: int = 0
     workers: int = 0  # nodes that are requesting work
     join_at: str = ""  # an address that new nodes can join
@@ -113,7 +113,7 @@ def from_a_copy(health: QueueHealth, age: float | None) -> QueueHealth:
 def judge(figures: QueueHealthInputs, limits: HealthSettings, standing: Set[str] = frozenset()) -> list[Finding]:
     """Finds every threshold that is exceeded. `standing` has the names of the queue's active alerts."""
     found = []
-    deep_for, eligible = figures.depth_over_for, max(figures.pending - figures.over_quota, 0)
+    deep_for, eligible = figures.depth_over_for, max(figures.pending - figures.held_back, 0)
     if eligible > limits.queue_depth and deep_for >= limits.queue_depth_seconds:
         problem = f"{figures.pending} jobs pending, over {limits.queue_depth} for {span(deep_for)}: {_pace(figures)}"
         found.append(alert_finding(alerts.QUEUE_DEPTH.name, problem, _how_to_add_a_node(figures)))

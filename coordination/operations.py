@@ -179,11 +179,12 @@ class Operations:
             hour[what] += n
         stuck = await self.stalls.now(int(DEFAULT_STUCK_SECONDS * 1000))
         active = self._active_workers(worker_rows, now)
-        over_quota = min(dispatcher.rounds.planner.jobs_over_quota(), by_state["pending"])
-        deep_for, pending_for = self._depth.note(by_state["pending"] - over_quota, self._limits.queue_depth, now)
+        rounds = dispatcher.rounds
+        held_back = min(rounds.planner.jobs_over_quota() + rounds.room.surplus(), by_state["pending"])
+        deep_for, pending_for = self._depth.note(by_state["pending"] - held_back, self._limits.queue_depth, now)
         figures = QueueHealthInputs(
             pending=by_state["pending"],
-            over_quota=over_quota,
+            held_back=held_back,
             stuck=len(stuck),
             completed_hour=hour["completed"],
             failed_hour=hour["failed"],

@@ -170,6 +170,12 @@ class InstanceRoom:
 
     # -- the cluster ---------------------------------------------------------------------------------------------------
 
+    def surplus(self) -> int:
+        """The pending instances of series that have a running one. In a healthy fleet they may wait for ever."""
+        running = _by_series(self._lasting()).keys() - {""}
+        lanes = (lane for lane in self._planner.lanes.values() if series_of(lane.need) in running)
+        return sum(lane.undecided for lane in lanes if not self._planner.is_over_quota(lane))
+
     def _triggered_lanes(self) -> list[Lane]:
         lanes = self._planner.lanes.values()
         return [lane for lane in lanes if lane.kind in self.wanted.triggered and lane.undecided > 0]

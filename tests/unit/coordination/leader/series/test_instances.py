@@ -252,6 +252,7 @@ async def test_instances_leave_room_for_a_triggered_job_and_share_the_rest(clust
     await cluster.settle()
     assert [len(cluster.running(run=run)) for run in "ab"] == [2, 2]
     assert "4 of 6 instances running; 2 leaving room for one job of train" in await cluster.fleet.why("rollout")
+    assert cluster.fleet.dispatcher.rounds.room.surplus() == 2  # which raise no alert
     instances = cluster.running()
     await cluster.publish(instances[0], 1, 2)
     await cluster.settle(8)
