@@ -47,6 +47,7 @@ nav:
       - Failures: concepts/failures.md
       - Files: concepts/files.md
       - Versions and triggers: concepts/versions.md
+      - Workers that stay loaded: concepts/workers.md
       - Environments and images: concepts/environments.md
       - Experiments: concepts/experiments.md
       - The cluster: concepts/cluster.md
