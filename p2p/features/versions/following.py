@@ -43,7 +43,7 @@ from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
 
-POLL_SECONDS = 0.5
+POLL_SECONDS = 1.0
 AGAIN_SECONDS = 5.0  # after a failure
 LINGER_SECONDS = 5.0  # since a version has left the window, or was last seen in use
 LONGEST_LOAD_SECONDS = 600.0  # in its place, for a version that the job has read only in part

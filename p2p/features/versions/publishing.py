@@ -17,7 +17,7 @@ from coordination.job_warnings import NOT_PUBLISHED
 from coordination.jobs.values import file_times
 from coordination.queue.commands import SavedPath
 from p2p.features.versions.save_times import SCAN_SECONDS
-from p2p.features.versions.saves import ServiceSaves
+from p2p.features.versions.saves import MOST_AT_ONCE, ServiceSaves
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
@@ -37,6 +37,7 @@ log = logging.getLogger(__name__)
 
 SCAN_SHARE = 0.03  # of one core
 POLL_SECONDS = 2.0  # for the order to pause or to continue, while there is nothing to offer
+GATHER_SECONDS = 2.0  # between offers of saves, because each costs all nodes about as much as one with several
 AGAIN_SECONDS = 5.0  # after a failure
 LAST_OFFER_SECONDS = 30.0  # how long the saves of a program that has exited wait for a leader
 
@@ -68,7 +69,7 @@ class _Publisher:
         self._files, self._leader, self._snapshots, self._job = files, leader, snapshots, job
         self._turns = asyncio.Lock()
         self._saves: ServiceSaves | None = None
-        self._asked_at = float("-inf")
+        self._asked_at = self._offered_at = float("-inf")
         self._pause: str | None = None  # the reason; None until the leader has responded
         self._scan_seconds = 0.0
         self._problem = ""  # of the last offer
@@ -117,13 +118,16 @@ class _Publisher:
     async def _turn(self, find: Callable[[ServiceSaves], list[bytes]]) -> None:
         saves, job = await self._open(), self._job
         paths = await self._files.run(find, saves) if self._pause == "" else []
-        if not paths and time.monotonic() - self._asked_at < POLL_SECONDS:
+        is_gathering = time.monotonic() - self._offered_at < GATHER_SECONDS and len(paths) < MOST_AT_ONCE
+        if (is_gathering and not job.ended) or (not paths and time.monotonic() - self._asked_at < POLL_SECONDS):
             return
         stored = await self._files.run(saves.store, paths) if paths else []
         if stored and not await self._is_trusted(has_exited=find != self._scan):
             raise Postponed("the program has stopped, or its GPU has failed")
         await self._replicate(stored)
         self._asked_at = time.monotonic()
+        if stored:
+            self._offered_at = self._asked_at
         outcomes, keep, pause = await self._leader.publish(self._files.node, *job.key, stored)
         for saved, outcome in zip(stored, outcomes, strict=False):
             self._problem = outcome.problem
