@@ -86,6 +86,8 @@ def _check_pipeline(job: JobSpec) -> None:
         )
     if not job.folder and (sources or job.publish):
         raise ValueError(f"{'from' if sources else 'publish'}: a job without a folder has no files")
+    if job.publish is not None and job.service and job.nodes > 1:
+        raise ValueError("publish: only a service on one node can publish; let a triggered job do this work instead")
     if job.publish is not None and (job.is_array or job.nodes > 1):
         what, best = ("an array", " --best METRIC") if job.is_array else ("a job on several nodes", "")
         raise ValueError(

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
-from coordination.jobs import definition_digests
+from coordination.jobs import definition_digests, instances
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.states import FINISHED
 from coordination.jobs.training_loops import name_of
@@ -53,13 +53,17 @@ async def withdraw(dispatcher: Dispatcher, key: str) -> int:
 
 
 def warnings(kinds: Kinds, reader: QueueReader, *, has_changed: bool) -> list[str]:
-    """About the automatic jobs that continue under an earlier definition. `has_changed`: `kinds` are new."""
+    """About the automatic jobs that run under an earlier definition. `has_changed`: `kinds` are new."""
     found = []
     if staying := outdated(kinds, reader).staying:
         found.append(
             "jobs of the populator that have started, or that other jobs await, keep their earlier definition; "
             f"to replace them too, cancel {few(staying, separator=' ')}"
         )
+    wanted = {key for keys in instances.wanted(kinds).values() for key in keys}
+    running = (row for row in reader.service_instances() if row.state == "running" and not row.stands_in_for)
+    if outdated_ids := [row.id for row in running if row.key.startswith(instances.PREFIX) and row.key not in wanted]:
+        found.append(f"this stops or replaces running instances of services: {few(outdated_ids, separator=' ')}")
     found += _about_loops(kinds, reader)
     last_runs = [row["last_job"] for row in reader.schedules() if row["last_job"]] if has_changed else []
     if runs := [id for id, state in reader.states(last_runs).items() if state not in FINISHED]:

@@ -394,7 +394,12 @@ def submit(
     ] = None,
     publish: Annotated[
         str | None,
-        _flag("publish", "NAME", "Named file that gets the job's outputs as a new version when it completes.", PLACE),
+        _flag(
+            "publish",
+            "NAME",
+            "Named file that gets the job's outputs as a new version when it completes, or each save of a service.",
+            PLACE,
+        ),
     ] = None,
     output: Annotated[
         list[str] | None,

@@ -42,7 +42,7 @@ def says(process: InspectedProcess) -> str:
     if process.state == ENDED:
         return "has exited, and its parent has not reaped it"
     if process.state == STOPPED:
-        return f"is stopped; `kill -CONT {process.pid}` resumes it"
+        return f"is stopped; unless the cluster has paused it, `kill -CONT {process.pid}` resumes it"
     return str(process.wait or "works")
 
 

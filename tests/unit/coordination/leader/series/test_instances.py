@@ -161,6 +161,8 @@ async def test_only_a_changed_program_replaces_an_instance(cluster):
     await cluster.fleet.revert(1)
     await cluster.settle()
     assert [job["command"][0] for job in cluster.running()] == ["./rollout"] * 2
+    plan = await cluster.fleet.applier.apply(cluster.fleet.dispatcher.kinds.parse("kinds: {}"), dry_run=True)
+    assert all(job["id"] in plan["warnings"][-1] for job in cluster.running())
     await cluster.deploy("kinds: {}")
     assert cluster.running() == []
 
@@ -233,6 +235,7 @@ async def test_successor_gets_the_outputs_that_are_not_published(cluster):
         ("pending: 2", "pending: 1", "only 1 of its 2 variants"),
         ("pending: 2", "after: {best-a: 1}", "a service never completes"),
         ("    service: true\n", "", "only a service that publishes"),
+        ("keep: 4", "keep: 4\n    nodes: 2", "only a service on one node"),
         ("batches/*", "policies/*", "inside the input"),
     ],
 )

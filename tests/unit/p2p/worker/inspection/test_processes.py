@@ -58,7 +58,8 @@ def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **mo
         ),
         (
             [process(5, "python train.py", STOPPED)],
-            "it has done nothing for 40 min: `python train.py` (pid 5) is stopped; `kill -CONT 5` resumes it",
+            "it has done nothing for 40 min: `python train.py` (pid 5) is stopped; "
+            "unless the cluster has paused it, `kill -CONT 5` resumes it",
         ),
         (
             [process(5, "a"), process(6, "b", WORKS, parent=5, cpu_percent=250.0, read_bytes_per_second=5_000_000)],
