@@ -84,7 +84,7 @@ class Batches:
         others = {kind.name for kind in kinds if not any(text.endswith("@new") for text in kind.inputs.values())}
         for made in self._ledger.stored.values():  # nor need a series repeat what its scheduled jobs have learned
             if made.state == LIVE and made.series and not made.job.trigger:
-                self._told[made.series].update(made.job.read())
+                self._told[made.series].update(made.read())
         for uses in self._uses.values():
             uses[:] = [use._replace(made=None) if use.series.kind in others else use for use in uses]
         for rewind in plan["rewound"]:
@@ -112,7 +112,7 @@ def _still_matters(made: Version | None) -> bool:
     """False if it was gone before a roll-back could take it, unless a model has continued from it."""
     if made is None or made.state == DROPPED:
         return False
-    return made.state != TRIMMED or made.job.predecessor(made.name) is not None
+    return made.state != TRIMMED or made.predecessor() is not None
 
 
 def _new_batches(job: Job) -> set[Version]:
@@ -120,5 +120,5 @@ def _new_batches(job: Job) -> set[Version]:
 
 
 def _predecessors(version: Version) -> Iterator[Version]:
-    while version.job and (given := version.job.predecessor(version.name)) and given.versions:
+    while (given := version.predecessor()) and given.versions:
         yield (version := given.versions[0])

@@ -11,9 +11,21 @@ from unittest.mock import patch
 from coordination.jobs.values import publish_if
 from coordination.leader import keeper, wanted_rules
 from coordination.leader.definitions.applying import DefinitionApplier
+from coordination.leader.live_files import LiveFiles
+from coordination.leader.service_updates import ServiceUpdates
 from coordination.queue import pruning
 from coordination.queue.tables.files import FileTable
-from coordination.queue.versions import choosing, descent, gaps, keeping, series, stale_starts
+from coordination.queue.versions import (
+    choosing,
+    descent,
+    following,
+    gaps,
+    keeping,
+    published_paths,
+    series,
+    serving,
+    stale_starts,
+)
 from coordination.queue.versions.rolling_back import RollBack
 from coordination.queue.versions.tracking import Tracking
 from coordination.reads import keep_changes
@@ -96,6 +108,27 @@ def holds_no_producer(*args, real=keeper._plan):
     return real(*args)._replace(held=[])
 
 
+def moves_without_descent(*args, real=following.move):
+    with patch.object(descent, "note_job", lambda *_: None):
+        return real(*args)
+
+
+def moves_without_hold(*args, real=following.move):
+    with patch.object(choosing, "protect", lambda *_, **__: None):
+        return real(*args)
+
+
+def keeps_snapshots(run, seq, real=serving.start_afresh):
+    return real(lambda query, values: None if query.startswith("DELETE FROM snap") else run(query, values), seq)
+
+
+async def never_pauses(self, spec):
+    return 0, ""
+
+
+_IN_THIS_ATTEMPT = "SELECT 1 FROM published_paths WHERE seq = ?1 AND path = ?2 AND root = ?3 AND attempt = ?4 AND ?5"
+_BY_PATH = "SELECT 1 FROM published_paths WHERE seq = ?1 AND path = ?2 AND ?5"
+
 BUGS = {
     # Promotions:
     "falls_back_to_metrics": Bug(publish_if, "unmet", falls_back_to_metrics, "^loser promoted"),
@@ -124,9 +157,20 @@ BUGS = {
     "inherits_only_parents": Bug(descent, "of_versions", inherits_only_parents, "^descendant survives"),
     "ignores_from": Bug(descent, "of_jobs", lambda *_: [], "^descendant survives|^roll-back undone"),
     "rewinds_no_reader": Bug(RollBack, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
-    "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^roll-back: ", seed=1),
+    "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^roll-back: ", seed=2),
     "restores_nothing": Bug(RollBack, "_restoration", lambda _: {}, "^roll-back: "),
     "empties_names": Bug(RollBack, "_emptied_names", lambda _: [], "^emptied"),
+    # Services:
+    "forgets_earlier_attempts": Bug(published_paths, "_IS_REPEATED", _IN_THIS_ATTEMPT, "^published twice", seed=3),
+    "ignores_new_content": Bug(published_paths, "_IS_REPEATED", _BY_PATH, "^save lost", seed=3),
+    "follows_without_descent": Bug(following, "move", moves_without_descent, "^descendant|^not restarted", seed=27),
+    "follows_without_hold": Bug(following, "move", moves_without_hold, "^deleted: .* reads it", seed=3),
+    "keeps_spoiled_files": Bug(serving, "start_afresh", keeps_snapshots, "^roll-back undone|^descent", seed=27),
+    "spoils_no_service": Bug(serving, "mark_spoiled", lambda *_: None, "^not restarted|^save lost", seed=3),
+    "restarts_no_service": Bug(ServiceUpdates, "_restart", lambda *_: (), "^not restarted", seed=27),
+    "repeats_seeds": Bug(serving, "new_seed", lambda *_: {}, "^seed", seed=3),
+    "never_pauses": Bug(LiveFiles, "_limits", never_pauses, "^not held", seed=3),
+    "replaces_no_instance": Bug(ServiceUpdates, "_outdated", lambda *_: {}, "^stalled", seed=13),
     # Liveness and growth:
     "counts_no_version": Bug(series, "count_unused", lambda *_, **__: 0, "^stalled"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),

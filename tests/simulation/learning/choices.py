@@ -42,6 +42,16 @@ def follow_attempt(ledger: Ledger, job: Job, sent: Mapping[str, Any], now_ms: in
             job.ancestry |= ledger.jobs[f"{source['job']}.{member}" if member else source["job"]].ancestry
 
 
+def follow_window(ledger: Ledger, job: Job, path: str, recorded: Mapping[str, Any], now_ms: int) -> None:
+    """`recorded` is the followed input as the job's record shows it now."""
+    wanted = job.inputs[path]
+    got = tuple(ledger.history[wanted.name][number] for number in numbers_in(recorded["versions"]))
+    if got != (expected := _meant(ledger, wanted, now_ms)):
+        raise Violation("inputs", f"{job} follows {got} for {wanted.name}@{wanted.form}, instead of {expected}")
+    job.inputs[path] = wanted._replace(versions=got)
+    job.inherit(got)
+
+
 def _meant(ledger: Ledger, wanted: Input, now_ms: int) -> tuple[Version, ...] | None:
     """None for ``@new``, which `batches` checks."""
     form, versions = wanted.form, tuple(ledger.live(wanted.name))

@@ -36,11 +36,11 @@ class Deadlines:
                 if rule == "not deleted" and self._waited(rule, subject) > PATIENCE_SECONDS:
                     raise Violation(rule, f"{subject}, for {self._waited(rule, subject):.0f} s")
 
-    def on_submitted(self, job: Job) -> None:
+    def on_producing(self, job: Job) -> None:
         for batch in self._backlog() if job.series and job.publish else ():
             is_its_own = (batch.series, batch.name) == (job.series, job.publish)
             if is_its_own and self._waited("backlog", batch) > PATIENCE_SECONDS:
-                raise Violation("not held", f"{job} was submitted, although {batch} is unread and beyond `keep`")
+                raise Violation("not held", f"{job} adds versions, although {batch} is unread and beyond `keep`")
 
     def _waited(self, rule: str, subject: object) -> float:
         return self._world.now - max(self._since.get((rule, subject), self._world.now), self._world.disturbed_at)

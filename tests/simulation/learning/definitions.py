@@ -15,6 +15,8 @@ FOLDER = "game"
 PARAMS = {"size": 9, "rate": 1}  # the defaults of every kind
 WIN_RATE = 0.55
 REVISION = "REVISION"  # the variable that tells the oracle under which definition a job was submitted
+CODE = "CODE"  # a service has this variable instead, so that its instances outlast the deploys of other kinds
+BROKEN = "BROKEN"  # the variable that makes every attempt fail
 KEEPERS = ("selfplay", "training", "gauntlet")  # the kinds of `Definition.keeps`
 NEW_NAMES = {"selfplay": "playing", "training": "learning", "indexer": "cataloguer"}
 LOOP_STATE = "loops/main"
@@ -50,6 +52,8 @@ class Kind:
     pending: int = 0
     after: Mapping[str, int] = field(default_factory=dict)
     more: Mapping[str, Any] = field(default_factory=dict)
+    has_seed: bool = False
+    code: int = 0  # only of a service
 
     def series_of(self, params: Mapping[str, Any]) -> Series:
         return Series(self.name, tuple((name, (PARAMS | params)[name]) for name in sorted(self.vary)))
@@ -66,10 +70,16 @@ class Kind:
         body |= {"env": {REVISION: str(revision)}, "inputs": self.inputs, "keep": self.keep, **self.more}
         if self.publish:
             body |= {"outputs": ["out"], "publish": self.publish}
+        if self.code:
+            body |= {"service": True, "outputs": ["out/*"], "env": {CODE: str(self.code)}}
+            body["description"] = f"{REVISION} {revision}"
         if self.pending or self.after:
             body["populate"] = {"vary": self.vary} | (
                 {"after": self.after} if self.after else {"pending": self.pending}
             )
+        if self.has_seed:
+            body |= {"command": [*body["command"], "{seed}"], "params": PARAMS | {"seed": 0}}
+            body["populate"]["seed_param"] = "seed"
         return body
 
 
@@ -95,6 +105,10 @@ class Definition:
     has_aliases: bool = False  # each of those kinds also answers to its other name
     baseline: str = ""  # a version that it names by its number
     revision: int = 0
+    # Only in the scenarios with services:
+    code: int = 0  # the release of the services' programs
+    long_lived: tuple[str, ...] = ()  # the kinds that are services
+    is_trainer_broken: bool = False  # only if it runs as jobs
 
     @cached_property
     def kinds(self) -> dict[str, Kind]:
@@ -106,9 +120,21 @@ class Definition:
         readers = sizes | ({"rate": list(self.rates)} if self.rates else {})
         trainers = sizes | ({"rate": [self.rates[0]]} if self.rates else {})  # two would overwrite each other's model
         shares = {"size": [self.sizes[0], *self.sizes]} if self.players else {}
-        yield Kind("selfplay", {"best": best + self.best}, games, self.keeps[0], shares, self.players)
-        inputs = {"games": f"{games}@{self.window}", "previous": f"{net}@latest"}
-        yield Kind("training", inputs, net, self.keeps[1], trainers, after={games: self.after}, more=retries)
+        has_seed = bool(self.code and self.players and not self.has_loop)
+        player = Kind("selfplay", {"best": best + self.best}, games, self.keeps[0], shares, self.players)
+        if "selfplay" in self.long_lived:
+            follow = {"best": f"{best}@last{min(self.keeps[2], 2)}"}
+            player = replace(player, inputs={}, vary=sizes, more={"follow": follow}, code=self.code)
+        yield replace(player, has_seed=has_seed)
+        window, previous = {"games": f"{games}@{self.window}"}, {"previous": f"{net}@latest"}
+        if "training" in self.long_lived:
+            more = {"follow": window}
+            yield Kind("training", previous, net, self.keeps[1], sizes, len(self.sizes), more=more, code=self.code)
+        else:
+            more = retries | ({"env": {REVISION: str(self.revision), BROKEN: "1"}} if self.is_trainer_broken else {})
+            yield Kind(
+                "training", window | previous, net, self.keeps[1], trainers, after={games: self.after}, more=more
+            )
         inputs, gate = {"candidate": f"{net}@latest", "best": f"{best}@latest"}, retries | {"publish_if": self.gate}
         yield Kind("gauntlet", inputs, best, self.keeps[2], sizes, after={net: 1}, more=gate)
         if self.indexer:
@@ -197,10 +223,14 @@ _CHOICES: dict[str, list[Any]] = {
     "attempts": [1, 1, 3],
     "indexer": ["", "index", "report", "nothing"],
 }
+_LONG_LIVED = [("selfplay",), ("selfplay",), ("selfplay", "training"), ("selfplay", "training"), ("training",), ()]
 
 
-def drawn(rng: Random) -> Definition:
-    return _with_producer(Definition(**{name: rng.choice(values) for name, values in _CHOICES.items()}))
+def drawn(rng: Random, *, has_services: bool) -> Definition:
+    definition = Definition(**{name: rng.choice(values) for name, values in _CHOICES.items()})
+    if has_services:
+        definition = replace(definition, code=1, long_lived=rng.choice(_LONG_LIVED[:-1]))
+    return _with_producer(_fitted_to_services(definition))
 
 
 def changed(definition: Definition, rng: Random) -> Definition:
@@ -209,9 +239,21 @@ def changed(definition: Definition, rng: Random) -> Definition:
     removed = rng.choice(["selfplay", "training", "gauntlet", "indexer"]) if rng.random() < 0.2 else ""
     best = rng.choice(["", "@milestone"]) if rng.random() < 0.15 else "@latest"
     renames = rng.random() < 0.15
-    new = _with_producer(replace(definition, **changes, removed=removed, best=best))
+    if definition.code:
+        changes |= {"code": definition.code + rng.randint(0, 1), "is_trainer_broken": rng.random() < 0.25}
+        changes |= {"long_lived": rng.choice(_LONG_LIVED)} if rng.random() < 0.4 else {}
+    new = _with_producer(_fitted_to_services(replace(definition, **changes, removed=removed, best=best)))
     needs_aliases = renames or not new.kinds.keys() <= definition.kinds.keys()
     return replace(new, is_renamed=new.is_renamed != renames, has_aliases=needs_aliases or rng.random() < 0.5)
+
+
+def _fitted_to_services(definition: Definition) -> Definition:
+    """A service never completes, so no loop or schedule submits it, and it cannot use up ``@new``."""
+    if "selfplay" in definition.long_lived:
+        definition = replace(definition, players=definition.players or 2, has_loop=False, has_schedule=False)
+    if "training" in definition.long_lived:
+        definition = replace(definition, window=definition.window.replace("new", "last4"), has_nightly_training=False)
+    return definition
 
 
 def _with_producer(definition: Definition) -> Definition:

@@ -9,9 +9,11 @@ from contextlib import suppress
 from config.settings import QueueSettings
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.values.services import NO_PORT, Readiness
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.service_updates import ServiceUpdates
 from coordination.unified_queue_populator import Populator
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.loops.base import Loop
@@ -24,6 +26,24 @@ from tests.simulation.learning.journal import Access, Journal
 from tests.simulation.learning.world import World
 
 VOTERS = 3
+
+
+class ServiceLoop(Loop):
+    """Stands for `ServiceProbesLoop`, whose probes each second would dominate a run. No service listens."""
+
+    name = "ServiceLoop"
+
+    def __init__(self, dispatcher: Dispatcher, interval_seconds: float) -> None:
+        super().__init__(interval_seconds)
+        self._dispatcher, self._term, self._updates = dispatcher, 0, ServiceUpdates(dispatcher)
+
+    async def turn(self) -> None:
+        if self._term != self._dispatcher.terms_begun:
+            self._term, self._updates = self._dispatcher.terms_begun, ServiceUpdates(self._dispatcher)
+        for lease in self._dispatcher.leases.services():
+            if lease.started_ms is not None:
+                lease.readiness = Readiness(problem=NO_PORT)
+        await self._updates.turn()
 
 
 class Node:
@@ -54,6 +74,8 @@ class Node:
             QueueMaintenanceLoop(dispatcher, QueueSettings()),
             JobReaperLoop(dispatcher, JobReaperConfig(interval_seconds=scenario.tick_seconds)),
         )
+        if scenario.has_services:
+            self.start(ServiceLoop(dispatcher, scenario.tick_seconds))
 
     def start(self, *loops: Loop) -> None:
         self.loops += loops

@@ -28,6 +28,9 @@ class Version:
     withdrawn_ms: int = 0
     marks: set[str] = field(default_factory=set)  # a user's tags, and "" for a pin
     ancestry: set[Version] = field(default_factory=set)  # itself, and all whose content has flowed into it
+    # As its job had them when it was made, because those of a service change:
+    inputs: Mapping[str, Input] = field(default_factory=dict)
+    definition: int | None = None
 
     def __repr__(self) -> str:
         return f"{self.name}@{self.number}"
@@ -35,6 +38,12 @@ class Version:
     @property
     def series(self) -> Series | None:
         return self.job.series if self.job is not None else None
+
+    def read(self) -> list[Version]:
+        return _versions_of(self.inputs)
+
+    def predecessor(self) -> Input | None:
+        return _predecessor(self.inputs, self.name)
 
 
 class Input(NamedTuple):
@@ -57,9 +66,13 @@ class Job:
     definition: int | None = None  # the version of the one under which it got its files
     series: Series | None = None  # None for a user's job
     trigger: Mapping[str, int] = field(default_factory=dict)
+    is_service: bool = False
+    code: int = 0  # of an instance; see `Definition.code`
+    has_seed: bool = False  # from the populator, as the last word of its command
     outcome: str = ""  # empty while it is unfinished
-    started: int = 0  # the index of the entry that has first claimed it
+    started: int = 0  # the index of the entry that has first claimed it, or for a service last
     newest_at_start: Version | None = None  # of the name that it publishes
+    saved_last: Version | None = None  # of a service, since it started afresh
     offered: dict[str, set[Version]] = field(default_factory=dict)  # by name of its trigger: the batches it stands for
     sources: tuple[str, ...] = ()  # the jobs and arrays in its `from`
     has_missed: bool = False  # some batches were deleted before it could read them
@@ -74,11 +87,19 @@ class Job:
                 self.ancestry |= version.ancestry
 
     def read(self) -> list[Version]:
-        return [version for given in self.inputs.values() for version in given.versions or ()]
+        return _versions_of(self.inputs)
 
     def predecessor(self, name: str) -> Input | None:
-        """The input from which it continues a name."""
-        return next((given for given in self.inputs.values() if given.name == name and not given.is_window), None)
+        return _predecessor(self.inputs, name)
+
+
+def _versions_of(inputs: Mapping[str, Input]) -> list[Version]:
+    return [version for given in inputs.values() for version in given.versions or ()]
+
+
+def _predecessor(inputs: Mapping[str, Input], name: str) -> Input | None:
+    """The input from which a job continues a name."""
+    return next((given for given in inputs.values() if given.name == name and not given.is_window), None)
 
 
 class Request(NamedTuple):
@@ -126,6 +147,8 @@ class Ledger:
 
     def add(self, version: Version) -> None:
         version.ancestry = {version, *(version.job.ancestry if version.job else ())}
+        if version.job:
+            version.inputs, version.definition = dict(version.job.inputs), version.job.definition
         self.history[version.name][version.number] = self.stored[version.name, version.number] = version
 
     def rejected_among(self, ancestry: set[Version]) -> Version | None:

@@ -11,13 +11,14 @@ from coordination.jobs.features import CURRENT
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
+from coordination.leader.leases import ActivityReport, StopNotice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from tests.simulation.learning import programs
+from tests.simulation.learning.instances import Contents, Instance
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.world import World
 
@@ -29,11 +30,12 @@ class Attempt(NamedTuple):
     started_ms: int
     ends_at: float
     result: c.AttemptDone
+    instance: Instance | None = None  # of a service, whose result is its crash
 
 
 class Machine:
-    def __init__(self, world: World, leaders: Leaders, name: str) -> None:
-        self._world, self._leaders, self.name = world, leaders, name
+    def __init__(self, world: World, leaders: Leaders, name: str, contents: Contents | None = None) -> None:
+        self._world, self._leaders, self.name, self._contents = world, leaders, name, contents or Contents()
         self._attempts: dict[tuple[str, int], Attempt] = {}
         self._trees: deque[str] = deque(maxlen=10)  # loops and cached steps use only trees that a node has reported
         self._back_at = 0.0
@@ -62,10 +64,15 @@ class Machine:
         self._report_files(leader)
         for step in self._world.rng.sample([self._report_results, self._send_heartbeat], 2):
             await step(leader)
+        for attempt in list(self._attempts.values()):
+            if attempt.instance is not None:
+                await attempt.instance.turn(leader)
         ends = [attempt.ends_at - self._world.now for attempt in self._attempts.values()]
         seconds = max(min([self._world.scenario.heartbeat_seconds, *ends]), 0.001)
         if (free := self._world.scenario.slots - len(self._attempts)) > 0:
             await self._claim(leader, free, seconds)
+        elif any(attempt.instance for attempt in self._attempts.values()):
+            await self._claim(leader, 0, seconds)  # for the notice of a preemption
         else:
             await asyncio.sleep(seconds)
 
@@ -93,9 +100,22 @@ class Machine:
         )
         jobs, notices = await leader.placement.claim(self.name, wait_seconds=seconds)
         for notice in notices:
-            self._attempts.pop((notice.job, notice.attempt), None)
+            self._stop(notice)
         for job in jobs if self._world.now >= self._back_at else ():
-            self._start(job)
+            (self._start_service if job.get("service") else self._start)(job)
+
+    def _stop(self, notice: StopNotice) -> None:
+        attempt = self._attempts.pop((notice.job, notice.attempt), None)
+        if attempt is not None and notice.reason in c.UNSPENT:
+            self._world.note(notice.reason, notice.job)
+            result = attempt.result._replace(ok=False, cause=notice.reason, outputs=None)
+            self._attempts[notice.job, notice.attempt] = Attempt(attempt.started_ms, self._world.now, result)
+
+    def _start_service(self, job: dict[str, Any]) -> None:
+        world, key = self._world, (job["id"], job["attempt"])
+        crash = c.AttemptDone(*key, self.name, False, None, "it has crashed", 1, True, world.loop.now_ms(), "exit")
+        instance = Instance(world, self._contents, self.name, job)
+        self._attempts[key] = Attempt(crash.started_ms, world.now + programs.lifetime_of(world), crash, instance)
 
     def _offer(self, slots: int) -> Offer:
         return Offer(node=self.name, cpus=slots, memory_mb=1 << 20, disk_mb=1 << 20, features=CURRENT)

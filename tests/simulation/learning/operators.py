@@ -251,6 +251,11 @@ class Operator:
             if (node := self._leaders.current()).populator.loops.paused:
                 await self.populate(node)
 
+    async def cancel_own_services(self) -> None:
+        if ids := [job.id for job in self._ledger.unfinished.values() if job.is_service and not job.series]:
+            with suppress(Refused):
+                await self._leaders.current().dispatcher.operator.cancel(ids, "by hand", key="")
+
     async def step_clock(self, node: Node) -> None:
         self._world.loop.offset_ms += self._choose([-1, 1]) * self._choose([20, 300, 2 * HOUR]) * 1000
         self._world.disturbed_at = self._world.now

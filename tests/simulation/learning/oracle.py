@@ -16,13 +16,16 @@ from coordination.jobs.provenance import DEFINITION_VERSION
 from coordination.leader.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN
+from coordination.queue.versions.published_paths import Outcome
 from tests.simulation.learning import choices, roll_backs
 from tests.simulation.learning.batches import Batches
-from tests.simulation.learning.definitions import REVISION, first_name, revision_in
+from tests.simulation.learning.definitions import CODE, REVISION, Series, first_name, revision_in
+from tests.simulation.learning.instances import Contents
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.ledger import LIVE, WITHDRAWN, Job, Ledger, Version
 from tests.simulation.learning.promotions import Promotions
 from tests.simulation.learning.retention import Retention
+from tests.simulation.learning.services import Services
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 
@@ -34,16 +37,19 @@ _VERSIONS = (
 
 
 class Oracle:
-    def __init__(self, world: World, journal: Journal, ledger: Ledger) -> None:
+    def __init__(self, world: World, journal: Journal, ledger: Ledger, contents: Contents) -> None:
         self._world, self._state, self._reader, self._ledger = world, journal.state, journal.reader, ledger
         self.batches = Batches(world, ledger)
         self.retention = Retention(world, ledger, self.batches)
         self._promotions = Promotions(world, ledger, self.batches)
+        self._services = Services(world, ledger, self._promotions, contents)
         self._in_force = 0  # the version of the last definition whose apply has finished
-        self.on_submitted: Callable[[Job], None] = lambda job: None
+        self.on_producing: Callable[[Job], None] = lambda job: None  # when it is submitted, or a service publishes
         self._handlers: dict[type, Callable[[Any, Any], None]] = {
             c.Claim: self._on_claim,
             c.Begin: self._on_begin,
+            c.MoveWindow: self._on_move_window,
+            c.PublishPaths: self._on_publish_paths,
             c.PutFiles: self._on_put,
             c.DropFiles: self._on_drop,
             c.MarkVersion: self._on_mark_version,
@@ -85,7 +91,7 @@ class Oracle:
         if id not in ledger.jobs:
             job = ledger.jobs[id] = ledger.recorded[id] = self._new_job(id)
             self._open(job, "submitted")
-            self.on_submitted(job)
+            self.on_producing(job)
         elif is_retried:
             self._open(ledger.jobs[id], "retried")
 
@@ -96,7 +102,11 @@ class Oracle:
         job = Job(id, first_name(name), wanted, spec.get("publish"), spec.get("publish_if"))
         job.sources = tuple(source["job"] for source in spec.get("from", {}).values())
         job.inherit(job.read())
-        if by != "operator":
+        job.is_service, job.has_seed = "service" in spec, by == "populator" and "seed" in spec["params"]
+        if by != "operator" and job.is_service:
+            job.series = Series(job.kind, (("size", spec["params"]["size"]),))
+            job.code = int(spec["env"][CODE])
+        elif by != "operator":
             kind = self._ledger.revisions[int(spec["env"][REVISION])].kinds[job.kind]
             job.series, job.definition = kind.series_of(spec.get("params", {})), spec[DEFINITION_VERSION]
             job.trigger = kind.trigger_of(job.series) if by == "populator" else {}
@@ -110,16 +120,32 @@ class Oracle:
     def _on_claim(self, command: c.Claim, result: list[Any]) -> None:
         for claimed in result:
             job, sent = self._ledger.jobs[claimed.id], for_worker(claimed, ())
+            if job.is_service:
+                self._services.before_start(job)
             choices.follow_attempt(self._ledger, job, sent, self._state.now_ms)
             self._world.note("claimed", job, command.worker, *map(tuple, job.inputs.values()))
             if "from" in sent:
                 self._world.note("files passed on", job, *(source["job"] for source in sent["from"].values()))
             if not job.started:
+                self._services.check_seed(job, sent)
                 job.started, job.newest_at_start = self._state.applied_index, self._ledger.newest(job.publish or "")
                 if job.series and any(given.form for given in job.inputs.values()):
                     job.definition = self._in_force
                 if job.trigger:
                     self.batches.on_start(job, sent["inputs"])
+
+    def _on_move_window(self, command: c.MoveWindow, _: object) -> None:
+        """What a job gets after a deploy may come from the new code, so it no longer speaks for the old."""
+        job, record = self._ledger.jobs[command.id], self._reader.job(command.id, history=False)
+        if record and record["attempt"] == command.attempt and record["state"] in ("claimed", "running"):
+            self._services.on_window_moved(job, command.path, record["inputs"][command.path], self._state.now_ms)
+            job.definition = self._in_force if job.series else None
+
+    def _on_publish_paths(self, command: c.PublishPaths, outcomes: list[Outcome]) -> None:
+        job = self._ledger.jobs[command.id]
+        self._services.on_offer(job, command.items, outcomes, self._state.now_ms)
+        if any(outcome.version for outcome in outcomes):
+            self.on_producing(job)
 
     def _on_begin(self, command: c.Begin, resumed: list[str]) -> None:
         for job in map(self._ledger.jobs.__getitem__, resumed):
@@ -169,6 +195,7 @@ class Oracle:
         live = ledger.live(command.name)
         if live and live[-1].number == command.version and not command.alone:
             ledger.taken_back.add(live[-1])
+            self._services.on_taken_back(live[-1])
             versions = ledger.history[command.name].values()
             ledger.left_behind.update(later for later in versions if later.number >= command.version)
 
@@ -184,6 +211,7 @@ class Oracle:
         ledger.rolled_back, self._world.disturbed_at = self._state.applied_index, self._world.now
         roll_backs.check(ledger, target, roll_backs.record(ledger, target, moved))
         self.batches.on_roll_back(plan)
+        self._services.on_roll_back(plan)
 
     def _follow_versions(self, command: c.Command) -> set[Version]:
         """Any entry might make, delete or withdraw a version. Returns those that it has withdrawn or restored."""

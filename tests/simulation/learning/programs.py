@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from tests.simulation.learning.definitions import first_name
+from tests.simulation.learning.definitions import BROKEN, first_name
 from tests.simulation.learning.scenario import MINUTE
 from tests.simulation.learning.world import World
 
@@ -64,22 +64,26 @@ def seconds_of(world: World, job: Mapping[str, Any]) -> float:
 def run(world: World, job: Mapping[str, Any]) -> Outcome:
     """`job` is as its worker has received it."""
     kind = first_name(job["kind"])
-    if world.fault(world.scenario.failure * (0.3 if kind == "selfplay" else 1)):
+    if BROKEN in job.get("env", ()) or world.fault(world.scenario.failure * (0.3 if kind == "selfplay" else 1)):
         return Outcome(ok=False)
     inputs = job.get("inputs", {})
     if kind == "training":
-        return _train(world, inputs)
+        games = (root for _, root, *_ in inputs["games"]["window"])
+        return Outcome(True, trained(world, inputs["previous"].get("root", ""), games))
     if kind == "gauntlet":
         return _gauntlet(world, inputs["candidate"].get("root"), has_gate=job.get("publish_if") == "has_outputs")
     return Outcome(True, root_of(job["id"], job["attempt"]))
 
 
-def _train(world: World, inputs: Mapping[str, Any]) -> Outcome:
+def trained(world: World, previous: str, games: Iterable[str]) -> str:
     """The same inputs give the same net, so a training can reproduce one that was dropped."""
-    previous = inputs["previous"].get("root", "")
     is_diverged = world.fault(1 if previous.startswith(DIVERGED) else DIVERGENCE)
-    games = [root for _, root, *_ in inputs["games"]["window"]]
-    return Outcome(True, root_of(previous, games, is_diverged=is_diverged))
+    return root_of(previous, list(games), is_diverged=is_diverged)
+
+
+def lifetime_of(world: World) -> float:
+    """The seconds until a service crashes."""
+    return world.rng.expovariate(world.scenario.failure / (MEAN_MINUTES["selfplay"] * MINUTE))
 
 
 def _gauntlet(world: World, candidate: str | None, *, has_gate: bool) -> Outcome:

@@ -61,19 +61,20 @@ class Promotions:
     def _is_outdated(self, job: Job, name: str) -> bool:
         """Whether another job or a user has changed the model from which this job has continued."""
         given, newest = job.predecessor(name), self._ledger.newest(name)
-        if given is None or (newest is not None and newest.job is job):
+        is_own = newest is not None and (newest is job.saved_last if job.is_service else newest.job is job)
+        if given is None or is_own:
             return False
         if given.form == "milestone":
             return newest is not job.newest_at_start
         return [read.root for read in given.versions] != ([newest.root] if newest else [])
 
     def _check_withheld(self, job: Job, verdict: str, root: str | None, *, is_explained: bool) -> None:
-        why = verdict if verdict != WINS else self._obstacle(job, root)
+        why = verdict if verdict != WINS else self.obstacle(job, root)
         if not (why and is_explained):
             raise Violation("winner lost", f"{job} has not published {job.publish}")
         self._world.note(f"withheld, because {why}", job)
 
-    def _obstacle(self, job: Job, root: str | None) -> str:
+    def obstacle(self, job: Job, root: str | None) -> str:
         """What entitles the queue to withhold a winner, or ""."""
         ledger = self._ledger
         if ledger.rejected_among(job.ancestry):

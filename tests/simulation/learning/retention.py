@@ -54,8 +54,8 @@ class Retention:
         stored = dict(list(ledger.applied.items())[-KEPT_DEFINITIONS:])
         if any(definition.baseline == repr(version) for definition in stored.values()):
             return "a definition names it"
-        made_under = version.job.definition if version.job and version.state == LIVE else None
-        if made_under in stored and not any(other.job and other.job.definition == made_under for other in later):
+        made_under = version.definition if version.state == LIVE else None
+        if made_under in stored and not any(other.definition == made_under for other in later):
             return f"a revert to definition {made_under} would return to it"
         return ""
 

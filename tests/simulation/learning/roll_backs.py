@@ -50,5 +50,5 @@ def check(ledger: Ledger, target: Version, later: set[Version]) -> None:
             raise Violation("withdrawn without cause", f"{version}, after a roll-back to {target}")
     for job in ledger.unfinished.values():
         has_files = job.started or not any(given.form for given in job.inputs.values())  # a rerun fails at its start
-        if has_files and (bad := later.intersection(job.ancestry)):
+        if has_files and not job.is_service and (bad := later.intersection(job.ancestry)):
             raise Violation("not cancelled", f"{job} descends from {min(bad, key=repr)}")

@@ -22,6 +22,7 @@ class Scenario(NamedTuple):
     leader_loss: float  # probability at each of the leader's calls
     failure: float  # probability that a program fails
     is_full_size: bool = False  # starts with the numbers of the guide's jobs.yaml, such as `keep: 2000`
+    has_services: bool = False  # whether its definitions may have long-lived workers; never at full size
     tick_seconds: int = TICK_SECONDS  # the interval of the leader's loops
     heartbeat_seconds: int = HEARTBEAT_SECONDS
     lease_seconds: int = LEASE_SECONDS
@@ -38,4 +39,5 @@ def draw(seed: int, seconds: float) -> Scenario:
         outage_seconds=rng.choice([0.5, 1, 4]) * HOUR,
         leader_loss=rng.choice([0.0005, 0.002, 0.005]),
         failure=rng.choice([0.02, 0.1, 0.3]),
+        has_services=seed % 2 == 1,
     )

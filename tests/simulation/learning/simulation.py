@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +17,7 @@ from coordination.jobs.ids import new_ids
 from p2p.loops import queue_maintenance
 from tests.simulation.learning import definitions, growth
 from tests.simulation.learning.deadlines import Deadlines
+from tests.simulation.learning.instances import Contents
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.ledger import Ledger
@@ -34,6 +35,7 @@ RECOVERY_SECONDS = 2 * DAY
 class Simulation:
     def __init__(self, scenario: Scenario, story: list[str] | None = None) -> None:
         self.world, self.ledger = World(scenario, story), Ledger()
+        self._contents = Contents()
         self.rows: dict[str, int] = {}  # of each table, at the last check
 
     def run(self) -> Counter[str]:
@@ -43,7 +45,7 @@ class Simulation:
             closing(Journal(self.world, Path(folder))) as self._journal,
             adapted_product(self.world.scenario.seed),
         ):
-            self._oracle = Oracle(self.world, self._journal, self.ledger)
+            self._oracle = Oracle(self.world, self._journal, self.ledger, self._contents)
             self.world.run(self._main())
         return self.world.seen
 
@@ -52,12 +54,15 @@ class Simulation:
         leaders = Leaders(world, self._journal)
         deadlines = Deadlines(world, leaders, self.ledger, self._oracle)
         operator = Operator(world, leaders, self.ledger, self._oracle.retention)
-        machines = [Machine(world, leaders, f"machine-{number}") for number in range(scenario.machines)]
+        machines = [Machine(world, leaders, f"machine-{number}", self._contents) for number in range(scenario.machines)]
         self._journal.observers += [self._oracle.observe, operator.observe]
-        self._oracle.on_submitted = deadlines.on_submitted
+        self._oracle.on_producing = deadlines.on_producing
         for part in (leaders, *machines):
             world.spawn(part.run())
-        await operator.insist_on(definitions.Definition() if scenario.is_full_size else definitions.drawn(world.rng))
+        if scenario.is_full_size:
+            await operator.insist_on(definitions.Definition())
+        else:
+            await operator.insist_on(definitions.drawn(world.rng, has_services=scenario.has_services))
         world.spawn(deadlines.run())
         world.spawn(self._check_daily())
         faults = [world.spawn(operator.run()), world.spawn(self._lose_machines(machines))]
@@ -74,18 +79,34 @@ class Simulation:
             self.world.rng.choice(machines).lose()
 
     async def _recover(self, operator: Operator) -> None:
-        """The operator restores a removed kind, and restarts a loop that a failure has paused."""
+        """The operator restores a removed or broken kind, restarts a loop that a failure has paused, and cancels the
+        services of users, which would keep their slots for good."""
         await asyncio.sleep(60)  # for the operator's last request
-        definition = replace(self.ledger.definition, removed="", best="@latest", baseline="")
+        definition = replace(self.ledger.definition, removed="", best="@latest", baseline="", is_trainer_broken=False)
         await operator.insist_on(definition)
         names = [f"{model}-{size}" for size in definition.sizes for model in ("net", "best")]
         goals = {name: self.ledger.highest(name) + (GENERATIONS if "net" in name else 1) for name in names}
         until = self.world.now + RECOVERY_SECONDS
-        while behind := [name for name, goal in goals.items() if self.ledger.highest(name) < goal]:
+        goals |= {
+            f"games-{size}": self.ledger.highest(f"games-{size}") + 1 for size in definition.sizes if definition.code
+        }
+        while behind := self._behind(goals):
             if self.world.now > until:
                 raise Violation("stalled", f"without faults, {' and '.join(behind)} did not advance")
             await operator.restart_loop()
+            await operator.cancel_own_services()
             await asyncio.sleep(HOUR / 4)
+
+    def _behind(self, goals: Mapping[str, int]) -> list[str]:
+        """The names that lack their goal, and the instances that the definition no longer asks for."""
+        ledger, kinds = self.ledger, self.ledger.definition.kinds
+        instances = (job for job in ledger.unfinished.values() if job.code)
+        old = (
+            job
+            for job in instances
+            if job.code != kinds[job.kind].code or job.series not in kinds[job.kind].all_series()
+        )
+        return [*(name for name, goal in goals.items() if ledger.highest(name) < goal), *map(repr, old)]
 
     async def _check_daily(self) -> None:
         while True:

@@ -18,12 +18,16 @@ TRIES = 40  # seeds to try after a bug's own, in case the product or the generat
 FAULTS = {
     *("leader crashed", "leader deposed", "unknown outcome, committed", "unknown outcome, lost", "replica restarted"),
     *("machine unreachable", "power cut", "late result rejected", "resumed", "resumed after its failure"),
+    *("response lost", "snapshot restored", "older snapshot restored", "preempted"),
 }
 OUTCOMES = {
     *("failed by Claim", "cancelled by Claim", "cancelled by RollBack", "producer held", "deletion allowed"),
     *("version deleted by TrimSeries", "version deleted by PutFiles", "version deleted by DropFiles"),
     *("rolled back", "roll-back undone", "emptied on request", "reader rewound", "reader told of a gap"),
     *("files passed on", "state of a loop stored", "reused step published"),
+    *("window moved", "save published", "repeated save ignored", "instance paused", "started afresh"),
+    "save withheld, because it descends from a withdrawn version",
+    "save withheld, because it did not start from the newest version",
     "withheld, because it has lost",
     "withheld, because its result is unclear",
     "withheld, because it descends from a withdrawn version",
