@@ -103,7 +103,8 @@ class Instance:
 
     async def _recall(self, leader: Dispatcher) -> None:
         history = await leader.live_files.history(*self._attempt)
-        self._unsettled = [saved for saved in self._folder.saves if (saved.path, saved.mtime_ns) not in history.saves]
+        settled = {(path, mtime_ns) for path, mtime_ns, _ in history.saves}
+        self._unsettled = [saved for saved in self._folder.saves if (saved.path, saved.mtime_ns) not in settled]
 
     async def _offer(self, leader: Dispatcher) -> None:
         world = self._world
