@@ -114,5 +114,5 @@ async def test_batch_with_a_job_that_exceeds_its_quota_is_rejected(team: Team) -
 @pytest.mark.parametrize(("over_quota", "is_healthy"), [(5_000, True), (4_999, False)])
 def test_jobs_over_quota_raise_no_alert_about_a_stalled_queue(over_quota: int, is_healthy: bool) -> None:
     times: dict[str, Any] = dict.fromkeys(("since_completion", "since_pending", "depth_over_for"), 1e6)
-    figures = QueueHealthInputs(pending=5_000, over_quota=over_quota, stuck=0, completed_hour=0, failed_hour=0, **times)
+    figures = QueueHealthInputs(pending=5_000, held_back=over_quota, stuck=0, completed_hour=0, failed_hour=0, **times)
     assert (not judge(figures, HealthSettings())) == is_healthy

@@ -72,7 +72,8 @@ def random_queue(seed, jobs=40):
 def test_every_table_with_roots_is_in_the_view() -> None:
     query = "SELECT t.name FROM sqlite_master t, pragma_table_info(t.name) c WHERE c.name = 'root'"
     tables = {table for (table,) in connection(Queue().state).execute(query)}
-    assert tables - {"url_pins"} == set(tree_refs.TABLES)  # a download is only cached, and gets no copies
+    # A download is only cached, and gets no copies. The root of a published path is only compared.
+    assert tables - {"url_pins", "published_paths"} == set(tree_refs.TABLES)
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -247,7 +247,8 @@ def test_planner_decides_like_brute_force(seed: int, monkeypatch: pytest.MonkeyP
 
 def test_every_requirement_has_a_brute_force_rule() -> None:
     """If this fails, add the new field to `brute_force.FIELDS`, and what nodes offer of it to `random_offer`."""
-    assert set(FIELDS) == {*Requires.model_fields, *lanes._OWN} - {"lane", "user", "secrets", "untrusted_code"}
+    others = {"lane", "user", "secrets", "untrusted_code", "instance_of"}
+    assert set(FIELDS) == {*Requires.model_fields, *lanes._OWN} - others
 
 
 def test_examples_vary_every_field_of_a_compiled_need() -> None:

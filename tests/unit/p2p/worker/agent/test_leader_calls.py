@@ -34,12 +34,14 @@ from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, HangReport
+from coordination.leader.live_files import Receipt, WindowNews
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
 from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
 from coordination.queue.tables.url_pins import UrlPin
+from coordination.queue.versions.published_paths import History, Outcome
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.space.amounts import Space, StoreSpace
@@ -66,7 +68,29 @@ URL_PIN = UrlPin("r", "mark")
 LISTENER, PIN = ProbeListener(1, b"key", ("host",)), Pin("digest", "id", "n")
 WARNING, NO_BEATS = INPUTS("why", paths=["a"]), {"worker": "w", "first": False, "whole": False, "beats": []}
 NEEDS = readiness.ReadinessAnswer("j", 1, "", [readiness.NeededPort(2_000, "server", "s", 1, "n", readiness.FORWARD)])
+RUNNING = {"worker": "w", "job": "j", "attempt": 1}
 CASES = [
+    Case(
+        "window",
+        "window",
+        RUNNING | {"path": "models", "has": "1"},
+        WindowNews("1-2", [(2, "r", "")]),
+        {"versions": "1-2", "lacking": [(2, "r", "")]},
+    ),
+    Case(
+        "published_paths",
+        "published",
+        RUNNING,
+        History([(b"out/1", 5, True)], 0),
+        {"saves": [(b"out/1", 5, True)], "forgotten_ns": 0},
+    ),
+    Case(
+        "publish",
+        "publish",
+        RUNNING | {"saves": [c.SavedPath(b"out/1", "r", 1, 1, "", 5, "content")]},
+        Receipt([Outcome(3)], 200, ""),
+        {"outcomes": [Outcome(3)], "keep": 200, "pause": ""},
+    ),
     Case(
         "heartbeat",
         "heartbeat",
