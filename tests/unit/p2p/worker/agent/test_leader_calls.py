@@ -13,6 +13,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.job_warnings import INPUTS
 from coordination.jobs.values.images import Pin
+from coordination.leader import live_files
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
@@ -34,7 +35,6 @@ from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, HangReport
-from coordination.leader.live_files import Receipt, WindowNews
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
 from coordination.leader.snapshots.offers import OfferedSnapshots
@@ -74,7 +74,7 @@ CASES = [
         "window",
         "window",
         RUNNING | {"path": "models", "has": "1"},
-        WindowNews("1-2", [(2, "r", "")]),
+        live_files.WindowNews("1-2", [(2, "r", "")]),
         {"versions": "1-2", "lacking": [(2, "r", "")]},
     ),
     Case(
@@ -88,7 +88,7 @@ CASES = [
         "publish",
         "publish",
         RUNNING | {"saves": [c.SavedPath(b"out/1", "r", 1, 1, "", 5, "content")]},
-        Receipt([Outcome(3)], 200, ""),
+        live_files.Receipt([Outcome(3)], 200, ""),
         {"outcomes": [Outcome(3)], "keep": 200, "pause": ""},
     ),
     Case(
