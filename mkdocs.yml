@@ -34,6 +34,7 @@ nav:
       - Schedules and notifications: guides/schedules.md
       - Multi-node jobs: guides/multi-node.md
       - A learner and its players: guides/components.md
+      - Reinforcement learning of language models: guides/reinforcement-learning.md
       - Shells, notebooks and ssh: guides/interactive.md
       - Services: guides/services.md
       - The Python client: guides/python.md
