@@ -113,7 +113,7 @@ def _checked(saved: c.SavedPath) -> c.SavedPath:
     """Raises Refused (422) for what the voters could not apply."""
     try:
         Outputs.of(saved._asdict())
-        if len(saved.path) > 4_096 or len(saved.content) > 64 or abs(saved.mtime_ns) >= 1 << 63:
+        if len(saved.path) > 4_096 or len(saved.content) > 64 or abs(saved.mtime_us) >= 1 << 63:
             raise ValueError("a value is out of range")
     except ValueError as error:
         raise Refused(422, str(error), field="saves") from None

@@ -321,7 +321,7 @@ CREATE UNIQUE INDEX IF NOT EXISTS verdicts_of_kind ON verdicts (kind, name);
 -- The newest saves that each service has offered (coordination/queue/versions/published_paths). `version` may be 0.
 CREATE TABLE IF NOT EXISTS published_paths (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, path BLOB NOT NULL, root TEXT NOT NULL, attempt INTEGER NOT NULL,
-    mtime_ns INTEGER NOT NULL, content TEXT NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL,
+    mtime_us INTEGER NOT NULL, content TEXT NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL,
     PRIMARY KEY (seq, n)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS published_paths_by_path ON published_paths (seq, path);

@@ -831,7 +831,7 @@ class SavedPath(NamedTuple):
     size: int
     files: int
     times: str  # see `coordination.jobs.values.file_times`
-    mtime_ns: int  # of its newest file
+    mtime_us: int  # of its newest file; nanoseconds would exceed the numbers that an untrusted node may send
     content: str  # a digest of its files without their names
 
 

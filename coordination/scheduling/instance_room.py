@@ -1,6 +1,6 @@
 """Keeps the instances of service kinds from taking the room that triggered jobs need. Used only on the event loop.
 
-A job finishes, so a later stage can wait for its slot. A service does not, so its slot is gone for good. The invariant:
+A job finishes, so a later stage can wait for its slot. A service never frees its slot. The invariant:
 beside all services, one job of each triggered kind fits, and so does one instance of each series. If the cluster is too
 small for that, each series still gets one instance, and instances take turns with the triggered jobs.
 

@@ -65,6 +65,7 @@ class Row(NamedTuple):
     limit: str
     body: Callable[[Subject], dict[str, Any]]
     reveals: str | None = None
+    status: int = 200  # of a permitted call
 
 
 def _of(node: str, **more: Any) -> dict[str, Any]:
@@ -100,6 +101,9 @@ CALLS = {
         NODE, lambda s: _of(s.node, announcement=[s.job, 1, 0, "models", "", 1, [s.result], "", 0, 0, [0, 0]])
     ),
     "editions": Row(NODE, lambda s: _of(s.node, poll=[s.job, 1, "models", {"copy0": [1, 1, 1]}, []])),
+    "window": Row(NODE, lambda s: _of(s.node, job=s.job, attempt=1, path="models", has=""), status=422),  # no service
+    "published": Row(NODE, lambda s: _of(s.node, job=s.job, attempt=1)),
+    "publish": Row(NODE, lambda s: _of(s.node, job=s.job, attempt=1, saves=[]), status=422),
     "hints": Row(NODE, lambda s: _of(s.node)),
     "files": Row(NODE, lambda s: {"report": [s.node, "life", 1, [], [], True, False]}),
     "cache": Row(NODE, lambda s: {"report": [s.node, True, [], []]}),

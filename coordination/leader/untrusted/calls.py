@@ -173,8 +173,10 @@ class UntrustedCalls(FileCalls):
 
     async def publish(self, worker: str, job: str, attempt: int, saves: Sequence[c.SavedPath]) -> live_files.Receipt:
         self.check_own(worker)
+        if not await self._given([(job, attempt)]):
+            raise Refused(409, "the attempt is over")
         roots = [root for saved in saves for root in (saved.root, file_times.root_of(saved.times)) if root]
-        if self._holds((job, attempt)) and (lacking := self._lacking((job, attempt), roots)):
+        if lacking := self._lacking((job, attempt), roots):
             raise NotDeposited(lacking)
         return await self.leader.live_files.publish(worker, job, attempt, saves)
 

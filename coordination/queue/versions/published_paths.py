@@ -23,14 +23,14 @@ from coordination.queue.versions import descent, making
 REMEMBERED = 1_000  # saves of one service
 _IS_REPEATED = (
     "SELECT 1 FROM published_paths WHERE seq = ?1 AND path = ?2 AND root = ?3 "
-    "AND (attempt < ?4 OR mtime_ns = ?5 OR n = (SELECT max(n) FROM published_paths WHERE seq = ?1 AND path = ?2))"
+    "AND (attempt < ?4 OR mtime_us = ?5 OR n = (SELECT max(n) FROM published_paths WHERE seq = ?1 AND path = ?2))"
 )
 _REMEMBER = (
     "INSERT INTO published_paths SELECT ?1, coalesce(max(n), 0) + 1, ?2, ?3, ?4, ?5, ?6, ?7, ?8 "
     "FROM published_paths WHERE seq = ?1 RETURNING n"
 )
 _HISTORY = (
-    "SELECT path, mtime_ns, n, version FROM published_paths WHERE seq = (SELECT seq FROM jobs WHERE id = ?) ORDER BY n"
+    "SELECT path, mtime_us, n, version FROM published_paths WHERE seq = (SELECT seq FROM jobs WHERE id = ?) ORDER BY n"
 )
 _HAS_EQUAL = "SELECT 1 FROM published_paths WHERE content = ? AND name = ? AND version >= ? LIMIT 1"
 
@@ -46,8 +46,8 @@ class Outcome(NamedTuple):
 class History(NamedTuple):
     """What a service has published, so that a worker need not read those files again."""
 
-    saves: list[tuple[bytes, int, bool]]  # each path, its `SavedPath.mtime_ns`, and whether it became a version
-    forgotten_ns: int  # all saves up to this time are settled, but are no longer listed
+    saves: list[tuple[bytes, int, bool]]  # each path, its `SavedPath.mtime_us`, and whether it became a version
+    forgotten_us: int  # all saves up to this time are settled, but are no longer listed
 
 
 def may_publish(run: RunStatement, seq: int) -> bool:
@@ -66,7 +66,7 @@ def publish(run: RunStatement, files: FileTable, seq: int, command: c.PublishPat
 def _publish(
     run: RunStatement, files: FileTable, maker: making.Maker, attempt: int, saved: c.SavedPath, now_ms: int
 ) -> Outcome:
-    if run(_IS_REPEATED, (maker.seq, saved.path, saved.root, attempt, saved.mtime_ns)).fetchall():
+    if run(_IS_REPEATED, (maker.seq, saved.path, saved.root, attempt, saved.mtime_us)).fetchall():
         return Outcome()
     name, tree = str(maker.spec["publish"]), Outputs(saved.root, saved.size, saved.files)
     newest, tags = files.newest(name), making.tags_of(maker.spec, maker.id, attempt)
@@ -84,7 +84,7 @@ def _publish(
     if outcome.version:
         descent.note_publication(run, maker.seq, name, outcome.version)
         _note_verdict(run, maker, name, outcome.version, saved.content)
-    row = (maker.seq, saved.path, saved.root, attempt, saved.mtime_ns, saved.content, name, outcome.version)
+    row = (maker.seq, saved.path, saved.root, attempt, saved.mtime_us, saved.content, name, outcome.version)
     ((n,),) = run(_REMEMBER, row).fetchall()
     run("DELETE FROM published_paths WHERE seq = ? AND n <= ?", (maker.seq, n - REMEMBERED))
     return outcome
@@ -103,5 +103,5 @@ def _note_verdict(run: RunStatement, maker: making.Maker, name: str, version: in
 def history(run: RunStatement, id: str) -> History:
     rows = run(_HISTORY, (id,)).fetchall()
     is_cut = bool(rows) and rows[0][2] > 1
-    saves = [(path, mtime_ns, version > 0) for path, mtime_ns, _, version in rows]
+    saves = [(path, mtime_us, version > 0) for path, mtime_us, _, version in rows]
     return History(saves, min(row[1] for row in rows) if is_cut else 0)

@@ -13,6 +13,7 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 
+from coordination.errors import Refused
 from coordination.job_warnings import NOT_PUBLISHED
 from coordination.jobs.values import file_times
 from coordination.queue.commands import SavedPath
@@ -36,7 +37,7 @@ from p2p.worker.snapshots.storing.files import ChangedSinceListing
 log = logging.getLogger(__name__)
 
 SCAN_SHARE = 0.03  # of one core
-POLL_SECONDS = 2.0  # for the order to pause or to continue, while there is nothing to offer
+POLL_SECONDS = 2.0  # to learn whether to pause, while there is nothing to offer
 GATHER_SECONDS = 2.0  # between offers of saves, because each costs all nodes about as much as one with several
 AGAIN_SECONDS = 5.0  # after a failure
 LAST_OFFER_SECONDS = 30.0  # how long the saves of a program that has exited wait for a leader
@@ -104,8 +105,10 @@ class _Publisher:
             try:
                 await self._turn(find)
                 return True
-            except (*NO_ANSWER, ChangedSinceListing, Postponed):
-                return not self._job.ended
+            except (*NO_ANSWER, ChangedSinceListing, Postponed) as error:
+                if not (isinstance(error, Refused) and error.status in (403, 422)):
+                    return not self._job.ended
+                self._problem = f"the leader rejects its saves: {error.detail}"
             except (BadTree, BadPart, Unavailable, OSError) as error:
                 self._problem = f"its node cannot store the new files: {error}"
             except Exception as error:  # publications must not end unnoticed

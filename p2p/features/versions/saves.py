@@ -78,15 +78,15 @@ class ServiceSaves:
         """What is there already may have been given to the job, or have been published before a restart."""
         self._activity.look()
         spared = InheritedFiles.read(self._job).unclosed(self._activity.listing)
-        known = {(path, mtime_ns): is_published for path, mtime_ns, is_published in history.saves}
-        latest_ns, has_withheld = dict(sorted(known)), not all(known.values())
+        known = {(path, mtime_us): is_published for path, mtime_us, is_published in history.saves}
+        latest_us, has_withheld = dict(sorted(known)), not all(known.values())
         for path, pattern, files in published.matches(self._job, self._activity.listing):
-            newest, is_spared = _newest_ns(files), files.keys() <= spared.keys()
-            if newest <= latest_ns.get(_plain(path), -1):  # it is less if the program has deleted the newest file
+            newest, is_spared = _newest_us(files), files.keys() <= spared.keys()
+            if newest <= latest_us.get(_plain(path), -1):  # it is less if the program has deleted the newest file
                 self._matches[path] = _Match(
                     pattern, files, published=files if known.get((_plain(path), newest)) else None
                 )
-            elif newest <= history.forgotten_ns and not is_spared:
+            elif newest <= history.forgotten_us and not is_spared:
                 self._matches[path] = _Match(pattern, files, published=None if has_withheld else files)
             elif given := {file: stamp for file, stamp in files.items() if file in spared}:
                 self._matches[path] = _Match(pattern, given)
@@ -119,7 +119,7 @@ class ServiceSaves:
 
     def _unpublished(self) -> list[tuple[bytes, _Match, Save]]:
         found = [(path, match, match.save) for path, match in self._matches.items() if match.save is not None]
-        return sorted(found, key=lambda item: (item[2].began_at, _newest_ns(item[1].files)))
+        return sorted(found, key=lambda item: (item[2].began_at, _newest_us(item[1].files)))
 
     def _has_successor(self, match: _Match, save: Save) -> bool:
         return save.began_at < self._newest.get(match.pattern, save.began_at)
@@ -268,7 +268,7 @@ class ServiceSaves:
             content = hashlib.blake2b(b"".join(sorted(entry.content for entry in tree.entries)), digest_size=12)
             times = output_times.text_of(tree, result.times, self._capture.store)
             yield SavedPath(
-                _plain(path), tree.root, tree.size, tree.files, times, _newest_ns(its_files), content.hexdigest()
+                _plain(path), tree.root, tree.size, tree.files, times, _newest_us(its_files), content.hexdigest()
             )
 
     def note_settled(self, saved: SavedPath, *, is_published: bool) -> None:
@@ -289,7 +289,7 @@ class ServiceSaves:
         old = {
             path
             for paths in by_pattern.values()
-            for path in sorted(paths, key=lambda path: _newest_ns(self._matches[path].files))[
+            for path in sorted(paths, key=lambda path: _newest_us(self._matches[path].files))[
                 : max(len(paths) - keep, 0)
             ]
         }
@@ -315,8 +315,8 @@ def _was_renamed(stamp: Stamp) -> bool:
     return stamp.ctime_ns > stamp.mtime_ns
 
 
-def _newest_ns(files: Listing) -> int:
-    return max((stamp.mtime_ns for stamp in files.values()), default=0)
+def _newest_us(files: Listing) -> int:
+    return max((stamp.mtime_ns for stamp in files.values()), default=0) // 1_000
 
 
 def _is_same(stamp: Stamp, earlier: Stamp | None) -> bool:

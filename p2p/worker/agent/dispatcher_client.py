@@ -508,7 +508,7 @@ class DispatcherClient:
         "published",
         lambda d: d.live_files.history,
         _fields(worker=str, job=str, attempt=int),
-        _record(History, "saves", saves=_each(tuple), forgotten_ns=int),
+        _record(History, "saves", saves=_each(tuple), forgotten_us=int),
     )
     publish = SlowCall(
         "publish",

@@ -39,7 +39,7 @@ class Contents:
     """What is in the trees, of which the queue knows only the roots."""
 
     snapshots: dict[str, Folder] = field(default_factory=dict)  # by root
-    sources: dict[int, frozenset[VersionId]] = field(default_factory=dict)  # of each save, by its unique `mtime_ns`
+    sources: dict[int, frozenset[VersionId]] = field(default_factory=dict)  # of each save, by its unique `mtime_us`
 
 
 class Instance:
@@ -87,24 +87,24 @@ class Instance:
 
     def _save(self) -> None:
         """A trainer overwrites its model, and may repeat one after a restart. A player numbers its batches."""
-        folder, mtime_ns = self._folder, len(self._contents.sources) + 1
+        folder, mtime_us = self._folder, len(self._contents.sources) + 1
         if first_name(self._job["kind"]) == "training":
             path, root = "out/model", programs.trained(self._world, folder.model, self._windows["games"].values())
         else:
             path = f"out/{folder.steps}"
             root = programs.root_of(path, self._job["command"], sorted(self._windows["best"].values()))
-        saved = c.SavedPath(path.encode(), root, 1, 1, "", mtime_ns, root[:24])
+        saved = c.SavedPath(path.encode(), root, 1, 1, "", mtime_us, root[:24])
         others = [old for old in folder.saves if old.path != saved.path]
         self._folder = Folder((*others[-KEPT_SAVES:], saved), folder.steps + 1, root, folder.sources)
         self._unsettled = [*(old for old in self._unsettled if old.path != saved.path), saved]
-        self._contents.sources[mtime_ns] = folder.sources
+        self._contents.sources[mtime_us] = folder.sources
 
     # -- the node ------------------------------------------------------------------------------------------------------
 
     async def _recall(self, leader: Dispatcher) -> None:
         history = await leader.live_files.history(*self._attempt)
-        settled = {(path, mtime_ns) for path, mtime_ns, _ in history.saves}
-        self._unsettled = [saved for saved in self._folder.saves if (saved.path, saved.mtime_ns) not in settled]
+        settled = {(path, mtime_us) for path, mtime_us, _ in history.saves}
+        self._unsettled = [saved for saved in self._folder.saves if (saved.path, saved.mtime_us) not in settled]
 
     async def _offer(self, leader: Dispatcher) -> None:
         world = self._world

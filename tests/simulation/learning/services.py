@@ -75,7 +75,7 @@ class Services:
         ledger = self._ledger
         if earlier := self._settled[job].get(saved.root):
             raise Violation("published twice", f"{job} has published {saved.path} as {earlier} and as {new}")
-        sources = {ledger.history[name][number] for name, number in self._contents.sources[saved.mtime_ns]}
+        sources = {ledger.history[name][number] for name, number in self._contents.sources[saved.mtime_us]}
         if bad := ledger.rejected_among(sources):
             raise Violation("roll-back undone", f"{job} has published {new}, which was made from {bad}")
         if unknown := sources - job.ancestry:

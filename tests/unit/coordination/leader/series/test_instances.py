@@ -108,10 +108,10 @@ class Cluster:
         (job,) = self.running(kind, **params)
         return job
 
-    async def publish(self, job, *numbers, content=None, mtime_ns=0):
+    async def publish(self, job, *numbers, content=None, mtime_us=0):
         saves = [
             c.SavedPath(
-                b"batches/%d" % n, root_of((n, content or job["command"])), 1, 1, "", mtime_ns, content or f"{n}"
+                b"batches/%d" % n, root_of((n, content or job["command"])), 1, 1, "", mtime_us, content or f"{n}"
             )
             for n in numbers
         ]
@@ -324,14 +324,14 @@ async def test_retry_of_a_job_chooses_again_only_what_it_follows(fleet):
 async def test_save_is_published_once_through_repetitions_and_restarts(cluster):
     await cluster.start(LOOP.replace("keep: 4", "keep: 9"))
     job = cluster.one(run="a")
-    for mtime_ns, content in enumerate("abba"):  # the last one changes the path back
-        await cluster.publish(job, 1, content=content, mtime_ns=mtime_ns)
-    await cluster.publish(job, 1, content="b", mtime_ns=1)  # a request that was delayed
+    for mtime_us, content in enumerate("abba"):  # the last one changes the path back
+        await cluster.publish(job, 1, content=content, mtime_us=mtime_us)
+    await cluster.publish(job, 1, content="b", mtime_us=1)  # a request that was delayed
     assert cluster.fleet.versions("rollouts-a") == [1, 2, 3]
     later = await cluster.restart(job)
     with pytest.raises(Refused):
         await cluster.publish(job, 2)
-    await cluster.publish(later, 1, content="b", mtime_ns=7)  # an older snapshot has it
+    await cluster.publish(later, 1, content="b", mtime_us=7)  # an older snapshot has it
     assert cluster.fleet.versions("rollouts-a") == [1, 2, 3]
 
 

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
 import pytest
@@ -66,8 +67,10 @@ async def test_call_cannot_name_another_node_and_the_rest_are_closed(rented: Ren
     for name in sorted(named(NODE) + named(CLOSED), key=lambda name: name in ("claim", "room")):
         row = CALLS[name]
         assert (await rented.call(name, row.body(rented.other))).status == 403, name
-        assert (await rented.call(name, row.body(rented.own))).status == (200 if row.limit == NODE else 403), name
-        assert (await rented.call(name, row.body(rented.other), TOKEN)).status == 200, name
+        assert (await rented.call(name, row.body(rented.own))).status == (row.status if row.limit == NODE else 403), (
+            name
+        )
+        assert (await rented.call(name, row.body(rented.other), TOKEN)).status == row.status, name
     assert (await rented.call("claim", {**room("rented"), "worker": "theirs", "wait_seconds": 0})).status == 403
 
 
@@ -98,6 +101,13 @@ async def test_root_that_was_not_deposited_is_not_recorded(rented: Rented) -> No
     assert (await rented.call("keep", {"worker": "rented", "saved": [[own.job, 1, 5, b"7", saved]]})).status == 422
     await rented.finish(own, ok=False, saved=saved)
     assert (await rented.admin("GET", f"/jobs/{own.job}"))["checkpoints"] == []
+
+
+async def test_last_save_of_a_cancelled_attempt_needs_a_deposit_too(rented: Rented) -> None:
+    own, theirs = rented.own, rented.other.root
+    await rented.admin("POST", f"/jobs/{own.job}/cancel", {})
+    offer = CALLS["publish"].body(own) | {"saves": [[b"out/1", theirs, 1, 1, "", time.time_ns() // 1_000, ""]]}
+    assert (await rented.call("publish", offer)).body == {"not_deposited": {theirs: [own.job, 1]}}
 
 
 async def test_member_of_a_gang_offers_only_its_own_part_of_a_snapshot(rented: Rented) -> None:

@@ -47,7 +47,7 @@ class Service(Attempt):
             entries = self.store.tree(saved.root).entries
             files = {entry.path.decode()[4:]: self.store.read_object(entry.object, entry.size) for entry in entries}
             self.versions.append(files)
-            self.history.append((saved.path, saved.mtime_ns, is_published))
+            self.history.append((saved.path, saved.mtime_us, is_published))
             self.saves.note_settled(saved, is_published=is_published)
 
     def restarted(self):

@@ -82,7 +82,7 @@ CASES = [
         "published",
         RUNNING,
         History([(b"out/1", 5, True)], 0),
-        {"saves": [(b"out/1", 5, True)], "forgotten_ns": 0},
+        {"saves": [(b"out/1", 5, True)], "forgotten_us": 0},
     ),
     Case(
         "publish",
