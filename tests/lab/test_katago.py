@@ -1,4 +1,4 @@
-"""Unchanged KataGo learns on two board sizes from one jobs.yaml, and survives a power cut under its trainer.
+"""Unchanged KataGo learns with one long-lived `selfplay`, through a power cut and a roll-back.
 
 conda-forge has the engine, but not the training scripts. KATAGO_SOURCE names a checkout that has them.
 """
@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import os
 import re
-from itertools import pairwise
+from collections import Counter
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+from coordination.jobs.values.choices import ranges_of
 from tests.lab import packages
 from tests.lab.lab import Lab, eventually
 from tests.support.nodes import wait_until
@@ -20,65 +22,116 @@ from tests.support.warned_jobs import warned
 pytestmark = pytest.mark.campaign("unattended")
 
 FLEET = Path(__file__).with_name("katago_fleet")
-SIZES = (5, 7)
-RATED_NETS = 5
+NAMES = ("games", "net", "best")
 LEAST_GAIN_ELO = 200  # over the player without a net; the standard error is about 130
 HUNG_SECONDS = 1_200
-each_size = pytest.mark.parametrize("size", SIZES)
+LIST_GAMES = """
+import pathlib, zipfile
+for file in pathlib.Path("games").rglob("*"):
+    if file.is_file():
+        print(file, zipfile.is_zipfile(file) and zipfile.ZipFile(file).testzip() is None)
+"""
+
+
+class GameFile(NamedTuple):
+    """A file in a version of `games`."""
+
+    version: int
+    path: str  # selfplay/NET/tdata/RANDOM.npz
+    is_whole: bool
+
+    @property
+    def trainer(self):
+        return trainer_of(self.path.split("/")[1])
 
 
 class Fleet:
-    """Records the jobs and versions of the running fleet, because `keep` deletes the older ones."""
+    """The running fleet. It remembers finished jobs, and versions that are withdrawn later."""
 
     def __init__(self, lab):
-        self.lab, self.jobs, self.logs, self.versions = lab, {}, {}, {}
-        self.interrupted = {}  # the trainer's record before the power cut
-        self.undisturbed = []  # the records of all jobs until then
+        self.lab, self.jobs, self.logs = lab, {}, {}
+        self.versions = {name: {} for name in NAMES}
 
     def observe_until(self, condition):
         def observe():
-            self._observe()
+            self.observe()
             return condition()
 
         return wait_until(observe, seconds=HUNG_SECONDS, every=2, longest=2)
 
-    def _observe(self):
-        for kind in ("training", "gatekeeper", "tournament"):
+    def observe(self):
+        for kind in ("training", "gatekeeper"):
             for job in self.lab.get(f"/jobs?kind={kind}&state=completed&limit=1000")["jobs"]:
                 if job["id"] not in self.jobs:
-                    self.jobs[job["id"]] = self._record(job["id"])
+                    reported = self.lab.get(f"/results?jobs={job['id']}")["runs"][0]["metrics"]
+                    self.jobs[job["id"]] = self.lab.job(job["id"]) | {"reported": reported}
                     self.logs[job["id"]] = self.lab.get(f"/jobs/{job['id']}/logs")
-        for name in {file["name"] for file in self.lab.get("/files")["files"]}:
-            if name.startswith(("net-", "best-")):
-                versions = self.lab.get(f"/files/{name}")["versions"]
-                self.versions.setdefault(name, {}).update({version["version"]: version for version in versions})
+        for name in NAMES:
+            self.versions[name] |= self.current(name)
         for job in self.lab.get("/jobs?state=failed")["jobs"]:
             pytest.fail(self.lab.laptop.run(f"p2pctl job {job['id']}; p2pctl logs {job['id']} 2>&1 | tail -30 || true"))
 
-    def _record(self, job):
-        return self.lab.job(job) | {"reported": self.lab.get(f"/results?jobs={job}")["runs"][0]["metrics"]}
+    def current(self, name):
+        """The versions of a name that are not withdrawn, by number."""
+        if name not in [file["name"] for file in self.lab.get("/files")["files"]]:
+            return {}
+        return {version["version"]: version for version in self.lab.get(f"/files/{name}?limit=1000")["versions"]}
 
-    def completed(self, kind, size):
-        found = [job for job in self.jobs.values() if job["kind"] == kind and job["params"]["size"] == size]
-        return sorted(found, key=lambda job: job["finished_at"])
+    def completed(self, kind):
+        return sorted((job for job in self.jobs.values() if job["kind"] == kind), key=lambda job: job["finished_at"])
 
-    def ratings(self, size):
-        """The Elo of each player in the newest tournament, relative to the player without a net."""
-        log = "".join(self.logs[job["id"]] for job in self.completed("tournament", size)[-1:])
-        elos = {name: float(elo) for name, elo in re.findall(r"^(\S+) *: *(\S+) \+/-", log, re.MULTILINE)}
-        return {name: round(elo - elos["random"]) for name, elo in sorted(elos.items()) if name != "random"}
+    def maker(self, name, number):
+        return self.versions[name][number]["made_by"]["job"]
 
-    def busy_trainer(self):
-        """The record of a job that has loaded an earlier net, and is still far from the end of its training."""
-        for job in self.lab.get("/jobs?kind=training&state=running")["jobs"]:
-            record = self._record(job["id"])
-            if metric(record, "samples_before") and not metric(record, "loss"):
-                return record
-        return None
+    def player(self):
+        """The record of the running `selfplay`, or None."""
+        running = self.lab.get("/jobs?kind=selfplay&state=running")["jobs"]
+        return self.lab.job(running[0]["id"]) if running else None
+
+    def trainers_of_played_nets(self):
+        """The jobs that trained the nets with which the present `selfplay` process has played, in that order."""
+        player = self.player()
+        log = self.lab.get(f"/jobs/{player['id']}/logs") if player else ""
+        nets = re.findall(r"(?:starting game on|changing midgame to) new neural net: (go-\S+)", log)
+        return list(dict.fromkeys(map(trainer_of, nets)))
+
+    def wait_for_games(self, count):
+        newest = max(self.current("games") | self.versions["games"])
+        self.observe_until(lambda: max(self.versions["games"]) >= newest + count)
+
+    def game_files(self):
+        """The files that a job gets if it reads all versions of `games`."""
+        listing = self.run("--working-dir audit --input games@last1000:games -- python3 list_games.py")
+        lines = re.findall(r"^games/(\d+)/(\S+) (True|False)$", listing, re.MULTILINE)
+        return {GameFile(int(version), path, is_whole == "True") for version, path, is_whole in lines}
+
+    def run(self, arguments):
+        """The standard output of a new job."""
+        job = self.lab.laptop.run(f"p2pctl submit {arguments}").strip()
+        self.lab.wait_for(job, "completed")
+        return self.lab.get(f"/jobs/{job}/logs")
+
+
+def trainer_of(net):
+    """The id of the job that trained the net with this name. None for KataGo's player without a net."""
+    return None if net == "random" else re.fullmatch(r"go-(.+)-s\d+-d\d+", net)[1]
 
 
 def metric(job, name):
-    return job["reported"].get(name, {}).get("last")
+    return job["reported"][name]["last"]
+
+
+def numbers(text):
+    return {number for first, last in ranges_of(text) for number in range(first, last + 1)}
+
+
+def parents(version):
+    return {
+        (ingredient["name"], number)
+        for ingredient in version["made_by"]["made_from"]
+        if "name" in ingredient
+        for number in numbers(ingredient["versions"])
+    }
 
 
 def files_in(folder, prefix):
@@ -91,7 +144,7 @@ def project_files():
     source = os.environ.get("KATAGO_SOURCE")
     if not source:  # also in CI, which has no such checkout
         pytest.skip(f"KataGo is not installed: set KATAGO_SOURCE to a checkout of its tag v{packages.KATAGO_VERSION}")
-    files = files_in(FLEET / "game", "game")
+    files = files_in(FLEET / "game", "game") | {"audit/list_games.py": LIST_GAMES}
     for folder in ("python", "cpp/configs"):
         files |= files_in(Path(source, folder), f"game/KataGo/{folder}")
     assert "game/KataGo/python/train.py" in files, f"{source} is not a checkout of KataGo"
@@ -100,7 +153,6 @@ def project_files():
 
 @pytest.fixture(scope="module")
 def fleet(project_files):
-    """The fleet after a power cut, once a tournament has rated enough nets of each size."""
     with Lab(preinstalled=True) as lab:
         lab.install()
         lab.inventory["settings"] = {"populator": {"enabled": True}}
@@ -108,70 +160,153 @@ def fleet(project_files):
         eventually(lambda: len(lab.get("/status?brief=1")["voters"]) == 3)
         lab.laptop.write(project_files)
         lab.laptop.run("p2pctl jobs apply jobs.yaml")
-        fleet = Fleet(lab)
-        fleet.observe_until(lambda: all(fleet.completed("gatekeeper", size) for size in SIZES))
-
-        fleet.undisturbed = [*fleet.jobs.values(), *lab.get("/jobs?limit=1000")["jobs"]]
-
-        trainer = fleet.interrupted = fleet.observe_until(fleet.busy_trainer)
-        print(f"{trainer['worker']} loses power under {trainer['id']}; the leader is {lab.leader().name}")
-        lab[trainer["worker"]].cut_power()
-        fleet.observe_until(lambda: trainer["id"] in fleet.jobs)
-        lab.revive()
-
-        fleet.observe_until(lambda: all(len(fleet.ratings(size)) >= RATED_NETS for size in SIZES))
-        yield fleet
+        yield Fleet(lab)
 
 
-def ingredients(version):
-    return {
-        ingredient["name"]: ingredient["versions"]
-        for ingredient in version["made_by"]["made_from"]
-        if "name" in ingredient
-    }
+class Start(NamedTuple):
+    first_player: dict
+    last_player: dict
+    log: str
+    trainers: list[str]
+    jobs: list[dict]
 
 
-def test_no_job_has_a_warning_until_the_power_cut(fleet):
-    assert warned(fleet.undisturbed) == {}
+@pytest.fixture(scope="module")
+def start(fleet):
+    """The undisturbed fleet, until `selfplay` has played with two nets."""
+    first_player = fleet.observe_until(fleet.player)
+    fleet.observe_until(lambda: len(fleet.trainers_of_played_nets()) >= 2)
+    fleet.wait_for_games(3)
+    log = fleet.lab.get(f"/jobs/{first_player['id']}/logs")
+    jobs = fleet.lab.get("/jobs?limit=1000")["jobs"]
+    return Start(first_player, fleet.player(), log, fleet.trainers_of_played_nets(), jobs)
 
 
-def test_interrupted_training_completes_on_another_host_with_the_same_inputs(fleet):
-    before, after = fleet.interrupted, fleet.jobs[fleet.interrupted["id"]]
-    assert after["worker"] != before["worker"]
-    assert after["inputs"] == before["inputs"]
-    assert after["published"] == before["inputs"]["previous"]["version"] + 1
+class PowerCut(NamedTuple):
+    published: set[int]  # the versions of `games` just before it
+    files: set[GameFile]  # while the host is still off
+    trainers: list[str]  # of the nets with which the next `selfplay` has played
 
 
-@each_size
-def test_each_training_continues_the_previous_net(fleet, size):
-    trainings = fleet.completed("training", size)
-    assert len(trainings) >= RATED_NETS
-    for generation, job in enumerate(trainings, start=1):
-        net = fleet.versions[f"net-{size}"][generation]
-        assert net["made_by"]["job"] == job["id"]
-        assert ingredients(net)[f"net-{size}"] == str(generation - 1 or "")
-        assert ingredients(net)[f"games-{size}"]
-    for earlier, later in pairwise(trainings):  # KataGo's own count of the samples that a net has seen
-        assert 0 < metric(earlier, "samples_after") == metric(later, "samples_before") < metric(later, "samples_after")
+@pytest.fixture(scope="module")
+def power_cut(fleet, start):
+    """The host of `selfplay` is off until another one has published games."""
+    lab, host = fleet.lab, fleet.lab[start.last_player["worker"]]
+    print(f"{host.name} loses power; the leader is {lab.leader().name}")
+    lab.use(next(other for other in lab.hosts.values() if other is not host))
+    published = set(fleet.current("games"))
+    host.cut_power()
+    fleet.observe_until(lambda: (player := fleet.player()) and player["worker"] != host.name)
+    fleet.wait_for_games(3)
+    cut = PowerCut(published, fleet.game_files(), fleet.trainers_of_played_nets())
+    lab.revive()
+    return cut
 
 
-@each_size
-def test_gatekeeper_promotes_exactly_the_winners(fleet, size):
+class RollBack(NamedTuple):
+    target: int  # a version of `net`
+    withdrawn: set[tuple[str, int]]
+    new_trainers: list[str]
+    files_before: set[GameFile]
+    files_after: set[GameFile]
+
+
+@pytest.fixture(scope="module")
+def roll_back(fleet, power_cut):
+    """The fleet returns to its first promoted net, and runs until `selfplay` has published games of a new one."""
+    files_before = fleet.game_files()
+    (target,) = [number for name, number in parents(fleet.versions["best"][1]) if name == "net"]
+    response = fleet.lab.json(f"files rollback net@{target}")
+    print(f"the roll-back to net@{target} withdraws {response['withdrawn']}")
+    ranges = dict(text.split("@") for text in response["withdrawn"])
+    withdrawn = {(name, number) for name, text in ranges.items() for number in numbers(text)}
+    for name, number in withdrawn:
+        if number not in fleet.versions[name]:
+            (fleet.versions[name][number],) = fleet.lab.get(f"/files/{name}@{number}")["versions"]
+    last = max(numbers(ranges["net"]))
+
+    def new_trainers():
+        return [fleet.maker("net", number) for number in sorted(fleet.versions["net"]) if number > last]
+
+    fleet.observe_until(lambda: set(fleet.trainers_of_played_nets()) & set(new_trainers()))
+    fleet.wait_for_games(3)
+    files_after = fleet.game_files()
+    fleet.observe()
+    return RollBack(target, withdrawn, new_trainers(), files_before, files_after)
+
+
+def test_one_selfplay_process_changes_to_each_new_net(fleet, start):
+    assert [start.last_player[key] for key in ("id", "attempt")] == [start.first_player["id"], 1]
+    assert start.log.count("Self Play Engine starting") == 1
+    loaded = [trainer_of(net) for net in re.findall(r"Loaded latest neural net (go-\S+)", start.log)]
+    trained = [fleet.maker("net", number) for number in sorted(fleet.current("net"))]
+    assert len(loaded) >= 2
+    assert loaded == [trainer for trainer in trained if trainer in loaded]
+
+
+def test_no_job_has_a_warning_until_the_power_cut(start):
+    assert warned(start.jobs) == {}
+
+
+def test_power_cut_loses_no_published_games(power_cut):
+    assert {file.version for file in power_cut.files} > power_cut.published
+
+
+def test_selfplay_continues_with_a_recent_net_after_the_power_cut(fleet, start, power_cut):
+    trained = [fleet.maker("net", number) for number in sorted(fleet.versions["net"])]
+    assert trained.index(power_cut.trainers[0]) >= trained.index(start.trainers[-1])
+
+
+def test_each_file_is_published_once_and_whole(fleet, power_cut, roll_back):
+    files = power_cut.files | roll_back.files_before | roll_back.files_after
+    print(f"{len(files)} files were checked, of {len(fleet.versions['games'])} versions")
+    assert [file for file in files if not file.is_whole] == []
+    assert [file for file in files if not re.fullmatch(r"selfplay/[^/]+/tdata/\w+\.npz", file.path)] == []
+    assert max(Counter(file.path for file in files).values()) == 1
+    assert max(Counter(file.version for file in files).values()) == 1
+    assert max(Counter(version["root"] for version in fleet.versions["games"].values()).values()) == 1
+
+
+def test_nothing_descends_from_a_withdrawn_net(fleet, roll_back):
+    for name in NAMES:
+        for number, version in fleet.current(name).items():
+            assert not {(name, number), *parents(version)} & roll_back.withdrawn
+
+
+def test_no_game_of_a_withdrawn_net_is_left(fleet, roll_back):
+    """KataGo names the folder of the games after their net, so this does not rely on the recorded lineage."""
+    withdrawn = {fleet.maker(name, number) for name, number in roll_back.withdrawn if name == "net"}
+    assert withdrawn & {file.trainer for file in roll_back.files_before}
+    assert not withdrawn & {file.trainer for file in roll_back.files_after}
+
+
+def test_games_of_a_new_net_are_published_after_the_roll_back(roll_back):
+    assert set(roll_back.new_trainers) & {file.trainer for file in roll_back.files_after}
+
+
+def test_each_training_continues_the_previous_surviving_net(fleet, roll_back):
+    nets = sorted(number for number in fleet.versions["net"] if ("net", number) not in roll_back.withdrawn)
+    fleet.observe_until(lambda: fleet.maker("net", nets[-1]) in fleet.jobs)
+    assert nets[-1] > roll_back.target
+    samples = 0  # KataGo's own count of the samples that a net has seen
+    for number in nets:
+        job = fleet.jobs[fleet.maker("net", number)]
+        assert samples == metric(job, "samples_before") < metric(job, "samples_after")
+        samples = metric(job, "samples_after")
+
+
+def test_gatekeeper_promotes_exactly_the_winners(fleet, roll_back):
     """KataGo rejects a candidate without a match if its file is older than that of the best net."""
-    promoted = 0
-    for job in fleet.completed("gatekeeper", size):
+    for job in fleet.completed("gatekeeper"):
         log = fleet.logs[job["id"]]
         verdict = re.search(r"Candidate (won|lost) match", log)
         assert verdict, log
-        assert job["inputs"]["best"]["version"] == promoted
-        promoted += verdict[1] == "won"
-        assert job.get("published") == (promoted if verdict[1] == "won" else None)
-    assert promoted >= RATED_NETS
+        assert bool(job.get("published")) == (verdict[1] == "won")
 
 
-@each_size
-def test_tournament_rates_the_best_net_above_the_player_without_a_net(fleet, size):
-    ratings = fleet.ratings(size)
-    trained, gated = (len(fleet.completed(kind, size)) for kind in ("training", "gatekeeper"))
-    print(f"{size}x{size} after {trained} trainings and {gated} matches of the gatekeeper: {ratings}")
+def test_tournament_rates_the_best_net_above_the_player_without_a_net(fleet, roll_back):
+    table = re.findall(r"^(\S+) *: *(\S+) \+/-", fleet.run("--kind tournament"), re.MULTILINE)
+    elos = {name: float(elo) for name, elo in table}
+    ratings = {name: round(elo - elos["random"]) for name, elo in sorted(elos.items()) if name != "random"}
+    print(f"after {len(fleet.completed('training'))} trainings: {ratings}")
     assert ratings[max(ratings)] >= LEAST_GAIN_ELO
