@@ -23,7 +23,7 @@ pytestmark = pytest.mark.campaign("unattended")
 
 FLEET = Path(__file__).with_name("katago_fleet")
 NAMES = ("games", "net", "best")
-LEAST_GAIN_ELO = 200  # over the player without a net; the standard error is about 130
+LEAST_GAIN_ELO = 200  # over the player without a net
 HUNG_SECONDS = 1_200
 LIST_GAMES = """
 import pathlib, zipfile
@@ -212,7 +212,7 @@ class RollBack(NamedTuple):
 
 @pytest.fixture(scope="module")
 def roll_back(fleet, power_cut):
-    """The fleet returns to its first net, and runs until `selfplay` has published games of a new one."""
+    """The fleet returns to its first net, and runs until `selfplay` plays with a net two generations later."""
     files_before = fleet.game_files()
     response = fleet.lab.json("files rollback net@1")
     print(f"the roll-back withdraws {response['withdrawn']}")
@@ -226,7 +226,7 @@ def roll_back(fleet, power_cut):
     def new_trainers():
         return [fleet.maker("net", number) for number in sorted(fleet.versions["net"]) if number > last]
 
-    fleet.observe_until(lambda: set(fleet.trainers_of_played_nets()) & set(new_trainers()))
+    fleet.observe_until(lambda: set(fleet.trainers_of_played_nets()) & set(new_trainers()[1:]))
     fleet.wait_for_games(3)
     files_after = fleet.game_files()
     fleet.observe()
@@ -285,7 +285,7 @@ def test_games_of_a_new_net_are_published_after_the_roll_back(roll_back):
 def test_each_training_continues_the_previous_surviving_net(fleet, roll_back):
     nets = sorted(number for number in fleet.versions["net"] if ("net", number) not in roll_back.withdrawn)
     fleet.observe_until(lambda: fleet.maker("net", nets[-1]) in fleet.jobs)
-    assert len(nets) >= 2
+    assert len(nets) >= 3
     samples = 0  # KataGo's own count of the samples that a net has seen
     for number in nets:
         job = fleet.jobs[fleet.maker("net", number)]
