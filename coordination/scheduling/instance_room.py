@@ -6,11 +6,14 @@ small for that, each series still gets one instance, and instances take turns wi
 
 The planner knows nothing of this. Its decisions for instances are checked afterwards, and a rejected one bars that node
 for the instance's series until the services or the nodes change. The room is not reserved: any job may use it.
+
+The same check spreads a series over the nodes, so that one lost machine does not take all its instances. That is only a
+preference: such a bar lasts for a second at most, and an instance is rejected for it only a few times.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -25,6 +28,7 @@ from coordination.scheduling.running_usage import RunningAttempt
 from coordination.wording import few
 
 MOST_AHEAD = 4  # instances of one series for which another leaves room
+MOST_MOVES = 4  # rejections of one instance that only spread its series
 
 
 class _Series(NamedTuple):
@@ -55,6 +59,8 @@ class InstanceRoom:
         self._barred_needs: dict[Need, Need] = {}  # needs are compared by identity
         self._barred_for: object = None  # the `_situation` at that time
         self._gives_way = False  # whether a node is barred only while a triggered job is pending
+        self._moves = Counter[int]()  # by the number of a pending instance
+        self._has_spread = False  # whether a node is barred only for that
         self._blocked_since: dict[int, int] = {}  # by the number of a triggered job that only instances keep out
 
     @property
@@ -80,13 +86,23 @@ class InstanceRoom:
         undecided = {pick.seq for pick in instances}
         lasting = [attempt for attempt in self._lasting() if attempt.seq not in undecided]
         room, running = self._beside(lasting), _by_series(lasting)
+        hosts = defaultdict[str, set[str]](set)
+        for attempt in lasting:
+            hosts[series_of(attempt.need)].add(attempt.node)
         rejected = []
         for pick in instances:
             need = lanes[pick.lane].need
             members = [(name, gpus) for name, gpus in pick.members if name in room.nodes]
             spots = [Spot(need, name, tuple(room.nodes[name].numbers(gpus))) for name, gpus in members]
-            if self._may_take(room, need, spots, running):
+            if self._has_emptier_node(pick, need, used := hosts[series_of(need)]):
+                rejected.append(pick)
+                self._moves[pick.seq] += 1
+                self._has_spread = True
+                self._bar(series_of(need), used)
+            elif self._may_take(room, need, spots, running):
                 room.take(spots)
+                used.update(spot.node for spot in spots)
+                del self._moves[pick.seq]
                 running[series_of(need)] += 1
             else:
                 rejected.append(pick)
@@ -94,6 +110,13 @@ class InstanceRoom:
         if rejected:
             self._barred_for = self._situation(without={pick.seq for pick in rejected})
         return rejected
+
+    def _has_emptier_node(self, pick: PlannedAssignment, need: Need, used: set[str]) -> bool:
+        """Whether a decision joins an instance of its series, although a node without one has room now."""
+        if need.nodes > 1 or pick.members[0][0] not in used or self._moves[pick.seq] >= MOST_MOVES:
+            return False
+        nodes = (node for name, node in self._planner.candidates.nodes.items() if self._is_present(name))
+        return bool(FreeCapacity(nodes, self._planner.places).fitting(self.allowed(need), 1, without=used))
 
     def _may_take(self, room: FreeCapacity, need: Need, spots: list[Spot], running: Counter[str]) -> bool:
         series = series_of(need)
@@ -146,7 +169,10 @@ class InstanceRoom:
         """Updates the `reasons`, and returns the instances that must stop, because a triggered job cannot run
         otherwise. It waits as long as for any preemption, since a new leader may not know all nodes yet."""
         self.reasons, blocked_since, self._blocked_since = {}, self._blocked_since, {}
+        if self._has_spread:
+            self._has_spread, self._barred_for = False, None
         if not (self.wanted.series and self._planner.lanes):
+            self._moves.clear()
             return []
         lasting = self._lasting()
         room = self._beside(lasting)

@@ -268,6 +268,13 @@ async def test_instances_keep_off_the_only_node_that_suits_the_triggered_job(clu
     assert [job["worker"] for job in cluster.running()] == ["w", "w"]
 
 
+@pytest.mark.parametrize(("cpus", "hosts"), [((8, 8, 8), "uvw"), ((8, 1, 0.5), "uuv")])
+async def test_instances_of_a_series_prefer_different_nodes(cluster, cpus, hosts):
+    cluster.cpus = dict(zip("uvw", cpus, strict=True))
+    await cluster.start("kinds: {web: {service: true, command: [./serve], populate: {pending: 3}}}")
+    assert sorted(job["worker"] for job in cluster.running()) == list(hosts)
+
+
 async def test_triggered_kind_that_fits_nowhere_gets_no_room(cluster):
     cluster.cpus = {"w": 4}
     await cluster.start(
