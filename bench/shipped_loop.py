@@ -1,16 +1,18 @@
 """Compares the loop of ``config/jobs.yaml`` on three nodes with the same programs in one folder.
 
 Both sides play the same number of games on the same cores, with one program on each core at a time. They run one after
-the other. `bench.one_folder` applies the loop's triggers, stages and gate without the orchestrator. All jobs are
-made longer by the factor that gives a player ``--job-seconds`` of CPU time with a trained network.
+the other, once for each seed. `bench.one_folder` applies the loop's triggers, stages and gate without the
+orchestrator. ``--scale`` multiplies the games and steps of all jobs. The two best networks of a seed then play 1,000
+games, and are judged on solved positions.
 
-The *share of slot time* is the time in which a core ran none of the programs, from the start of the first player to
-that of the last. Work is always waiting then. The nodes also take CPU time from the running programs, so that is
-reported beside it. The last rows judge the two best networks on solved positions, and in 1,000 games.
+A training's *delay* is the time from the exit of the player that triggers it to its own start. All slots are taken
+until that exit. The *share of slot time* is the time in which a core ran none of the programs, from the start of the
+first player to that of the last. The nodes also take CPU time from the running programs, so that is reported beside it.
 
-Exits with 1 if the share misses its target, which is meant for jobs of a minute on an idle machine.
+Exits with 1 if the fleet's win rate is more than two standard errors below 50 %, if a delay exceeds 1 s, or if players
+take a minute and the share exceeds 3 %. The last two targets need an idle machine.
 
-Usage: python -m bench.shipped_loop [--batches 6] [--job-seconds 60] [--cores 2]
+Usage: python -m bench.shipped_loop [--batches 50] [--scale 0.5] [--seeds 1 2 3] [--cores 2]
 """
 
 from __future__ import annotations
@@ -21,21 +23,17 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from statistics import mean
+from statistics import mean, median, stdev
 from typing import Any, NamedTuple
 
-import numpy as np
 import psutil
 import yaml
-from threadpoolctl import threadpool_limits
 
 from bench.harness import delete_run, new_folder, report
 from bench.one_folder import OneFolder
 from examples.learner.game import load_rules
 from examples.learner.judging import measured_accuracy
-from examples.learner.models import load_model, new_model
-from examples.learner.selfplay import AT_ONCE, play
-from examples.learner.training import learn
+from examples.learner.models import load_model
 from tests.support.nodes import ClusterProcesses, NodeProcess, queue_of, runner_and_jobs
 from tests.support.shipped_loop import (
     GAME,
@@ -48,7 +46,8 @@ from tests.support.shipped_loop import (
 )
 
 NODES = 3
-MOST_SHARE = 0.03
+MOST_DELAY_SECONDS = 1.0
+MOST_SHARE, LONG_JOB_SECONDS = 0.03, 60.0
 LOOK_SECONDS = 2.0
 TRIGGER = shipped_kinds()[TRAINING]["populate"]["after"][f"{GAME}-games"]
 # Appends the program's kind, start and end to a file. Its arguments are that file, the kind and the command.
@@ -66,32 +65,30 @@ class Run(NamedTuple):
 class Side(NamedTuple):
     seconds: float
     player_seconds: float
-    trainings: int
-    training_delay_seconds: float  # the longest
+    delays_seconds: list[float]  # of each training
     idle_share: float  # of slot time
     accuracy: float | None
 
     def __str__(self) -> str:
-        work = f"{self.seconds:.0f} s, {self.player_seconds:.0f} s per player, {self.trainings} trainings"
-        delay = f"each within {self.training_delay_seconds:.2f} s of a player's exit"
-        return f"{work}, {delay}; {self.idle_share:.2%} of slot time without a program"
+        work = f"{self.seconds:.0f} s, {self.player_seconds:.1f} s per player, {len(self.delays_seconds)} trainings"
+        return f"{work}, {self.idle_share:.2%} of slot time without a program, {self.accuracy:.1%} best moves"
 
 
-def player_cpu_seconds(kinds: dict[str, Any]) -> float:
-    """An estimate for one job as it is shipped. A network plays shorter games after its first training."""
-    rules, rng, params = load_rules(GAME), np.random.default_rng(1), kinds[SELFPLAY]["params"]
-    network = new_model(rules, seed=0)
-    with threadpool_limits(1):
-        learn(rules, network, play(rules, network, AT_ONCE, simulations=32, rng=rng), steps=100, rng=rng)
-        began = time.process_time()
-        play(rules, network, 2 * AT_ONCE, simulations=params["simulations"], rng=rng)
-    return float((time.process_time() - began) * params["games"] / (2 * AT_ONCE))
+class Comparison(NamedTuple):
+    """For one seed."""
+
+    fleet: Side
+    folder: Side
+    nodes_cpu_share: float
+    win_rate: float  # of the fleet
 
 
-def scaled_kinds(factor: float, batches: int, times: Path) -> dict[str, Any]:
+def scaled_kinds(factor: float, batches: int, seed: int, times: Path) -> dict[str, Any]:
+    """`seed` becomes the leading digits of every job's seed."""
     kinds = shipped_kinds()
     for name, kind in kinds.items():
-        kind["command"] = ["sh", "-c", TIMED, str(times), name, *kind["command"]]
+        command = [word.replace("{seed}", f"{seed}000{{seed}}") for word in kind["command"]]
+        kind["command"] = ["sh", "-c", TIMED, str(times), name, *command]
         for count in {"games", "steps"} & kind["params"].keys():
             kind["params"][count] = round(kind["params"][count] * factor)
     kinds[SELFPLAY]["populate"]["total"] = batches
@@ -158,48 +155,67 @@ def side_of(folder: Path, slots: int) -> Side:
     return Side(
         seconds=max(run.end for run in runs) - min(run.start for run in runs),
         player_seconds=mean(run.end - run.start for run in runs if run.kind == SELFPLAY),
-        trainings=sum(run.kind == TRAINING for run in runs),
-        training_delay_seconds=max((delay_of(run, runs) for run in runs if run.kind == TRAINING), default=0.0),
+        delays_seconds=[round(delay_of(run, runs), 3) for run in runs if run.kind == TRAINING],
         idle_share=idle_share(runs, slots),
         accuracy=measured_accuracy(load_rules(GAME), GAME, load_model(folder / "best/network.npz")),
     )
 
 
-def main() -> None:
-    cores = sorted(os.sched_getaffinity(0))[:NODES]
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--batches", type=int, default=6, help="number of players' jobs on each side")
-    parser.add_argument("--job-seconds", type=float, default=60, help="CPU time of one player's job")
-    parser.add_argument("--cores", type=int, default=min(len(cores), 2), choices=range(1, len(cores) + 1))
-    options = parser.parse_args()
-    if options.batches <= options.cores or options.job_seconds < 1:
-        parser.error("--batches must exceed --cores, and --job-seconds must be at least 1")
-    os.sched_setaffinity(0, cores[: options.cores])  # the nodes and the programs inherit that
-    factor = options.job_seconds / player_cpu_seconds(shipped_kinds())
+def compare(seed: int, *, scale: float, batches: int, slots: int) -> Comparison:
     folder = new_folder()
     try:
         (fleet := folder / "fleet").mkdir()
         (plain := folder / "plain").mkdir()
-        nodes_share = run_fleet(fleet, scaled_kinds(factor, options.batches, fleet / "times"), options.cores)
-        print(f"three nodes: {(ours := side_of(fleet, options.cores))}", flush=True)
-        kinds = scaled_kinds(factor, options.batches, plain / "times")
-        (plain / "best").symlink_to(OneFolder(plain, kinds).run(options.cores)["hex5-best"][-1])
-        theirs, against_plain = side_of(plain, options.cores), win_rate(fleet / "best", plain / "best")
+        nodes_share = run_fleet(fleet, scaled_kinds(scale, batches, seed, fleet / "times"), slots)
+        print(f"seed {seed}, three nodes: {(ours := side_of(fleet, slots))}", flush=True)
+        versions = OneFolder(plain, scaled_kinds(scale, batches, seed, plain / "times")).run(slots)
+        (plain / "best").symlink_to(versions["hex5-best"][-1])
+        print(f"seed {seed}, one folder: {(theirs := side_of(plain, slots))}", flush=True)
+        return Comparison(ours, theirs, nodes_share, win_rate(fleet / "best", plain / "best"))
     finally:
         delete_run(folder)
-    games, is_missed = options.batches * kinds[SELFPLAY]["params"]["games"], ours.idle_share > MOST_SHARE
-    rows = [
-        ("three nodes", str(ours)),
-        ("one folder", str(theirs)),
-        ("the orchestrator's share of slot time", f"{ours.idle_share:.2%} ({'MISSED' if is_missed else 'met'}: 3%)"),
-        ("the nodes' share of CPU time", f"{nodes_share:.2%}"),
-        ("best moves in solved positions", f"{ours.accuracy:.1%} on three nodes, {theirs.accuracy:.1%} in one folder"),
-        ("the nodes' network against the folder's", f"wins {against_plain:.1%}"),
+
+
+def targets(compared: list[Comparison]) -> list[tuple[str, str, bool]]:
+    """Each with its measured value, and whether it was missed. A single seed has no error, and cannot miss 50 %."""
+    rates = [comparison.win_rate for comparison in compared]
+    wins, is_weaker = ", ".join(f"{rate:.1%}" for rate in rates), False
+    if len(rates) > 1:
+        error = stdev(rates) / len(rates) ** 0.5
+        wins, is_weaker = f"{mean(rates):.1%} +- {error:.1%} ({wins})", mean(rates) + 2 * error < 0.5
+    delays = [delay for comparison in compared for delay in comparison.fleet.delays_seconds]
+    delay = f"{median(delays):.2f} s, and at most {max(delays):.2f} s"
+    share = mean(comparison.fleet.idle_share for comparison in compared)
+    has_long_jobs = all(comparison.fleet.player_seconds >= LONG_JOB_SECONDS for comparison in compared)
+    return [
+        ("the nodes' network wins against the folder's", wins, is_weaker),
+        ("from a player's exit to its training", delay, max(delays) > MOST_DELAY_SECONDS),
+        ("the orchestrator's share of slot time", f"{share:.2%}", has_long_jobs and share > MOST_SHARE),
     ]
-    line = {"bench": "shipped_loop", "games": games, "fleet": ours._asdict(), "folder": theirs._asdict()}
-    line |= {"nodes_cpu_share": nodes_share, "win_rate": against_plain}
+
+
+def main() -> None:
+    cores = sorted(os.sched_getaffinity(0))[:NODES]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--batches", type=int, default=50, help="number of players' jobs on each side")
+    parser.add_argument("--scale", type=float, default=0.5, help="size of the jobs, against the shipped ones")
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3], help="one seed for each comparison")
+    parser.add_argument("--cores", type=int, default=min(len(cores), 2), choices=range(1, len(cores) + 1))
+    options = parser.parse_args()
+    if options.batches <= options.cores or options.scale < 0.1:
+        parser.error("--batches must exceed --cores, and --scale must be at least 0.1")
+    os.sched_setaffinity(0, cores[: options.cores])  # the nodes and the programs inherit that
+    compared = [
+        compare(seed, scale=options.scale, batches=options.batches, slots=options.cores) for seed in options.seeds
+    ]
+    measured = targets(compared)
+    rows = [(name, f"{value} (MISSED)" if is_missed else value) for name, value, is_missed in measured]
+    rows.append(("the nodes' share of CPU time", f"{mean(each.nodes_cpu_share for each in compared):.2%}"))
+    games = options.batches * round(shipped_kinds()[SELFPLAY]["params"]["games"] * options.scale)
+    seeds = [each._asdict() | {"fleet": each.fleet._asdict(), "folder": each.folder._asdict()} for each in compared]
+    line = {"bench": "shipped_loop", "games": games, "seeds": seeds}
     report(f"The shipped loop: {games:,} games on {options.cores} cores", rows, line)
-    sys.exit(is_missed)
+    sys.exit(any(is_missed for _, _, is_missed in measured))
 
 
 if __name__ == "__main__":
