@@ -26,7 +26,7 @@ BATCHES, JOBS = 150, 51
 MEGABYTES, MEGABITS = 350, 100
 PROMOTIONS = 20
 TRAININGS_BEFORE_CUT = 15
-AFTER_CUT_SECONDS, LAST_SECONDS = 100.0, 15.0  # Ray waits 60 s for its head
+AFTER_CUT_SECONDS, LAST_SECONDS = 180.0, 15.0
 
 
 def wait_for_batches(bed: Bed, count: int) -> list[Event]:
@@ -127,7 +127,12 @@ def loop(bed: Bed, system: System) -> Figures:
     cut_at = time.time()
     head.cut_power()
     time.sleep(AFTER_CUT_SECONDS)
-    return figures | losses(bed, cut_at, time.time()) | {"newest model that is left": system.kept_generation()}
+    figures |= losses(bed, cut_at, time.time()) | {"newest model that is left": system.kept_generation()}
+    asked_at = time.time()
+    system.start_program()
+    time.sleep(LAST_SECONDS)
+    saves = bed.events("saved")
+    return figures | {"seconds until a new program has run": saves[0]["at"] - asked_at if saves else None}
 
 
 def loop_delays(bed: Bed) -> Figures:

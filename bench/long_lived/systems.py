@@ -67,6 +67,9 @@ class System(Protocol):
 
     def head(self) -> Machine: ...
 
+    def start_program(self) -> None:
+        """Asks for a new process that saves a model, without waiting for it."""
+
     def kept_generation(self) -> int | None:
         """The newest model that the system still has."""
 
@@ -112,6 +115,9 @@ class Fleet:
 
     def head(self) -> Machine:
         return self._lab.leader()
+
+    def start_program(self) -> None:
+        self._post("/jobs", {"kind": "promote", "publish": "unused"})
 
     def kept_generation(self) -> int | None:
         self._lab.use(self.head())
@@ -188,6 +194,10 @@ class RayActors:
 
     def head(self) -> Machine:
         return self._bed.hosts[0]
+
+    def start_program(self) -> None:
+        if self._driver.poll() is None:
+            self._call("start_program")
 
     def kept_generation(self) -> int | None:
         """Objects last only as long as their owner, which is the driver."""

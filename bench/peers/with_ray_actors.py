@@ -73,6 +73,13 @@ class Driver:
     def roll_back(self, generation: int) -> None:
         self._send(self.models[generation])
 
+    def start_program(self) -> None:
+        def start() -> None:
+            actor = Trainer.remote()
+            ray.get(actor.promote.remote(0, 0))
+
+        threading.Thread(target=start, daemon=True).start()
+
     def _send(self, model: ray.ObjectRef) -> None:
         for reader in self.readers:
             reader.fetch.remote([model])
