@@ -91,6 +91,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
         single,
         step,
         {**base, "inputs": {"in": "example@last5"}, "publish": "net", "publish_if": {"loss": {"max": 0.3}}},
+        {**base, "follow": {"in": "example@last5"}},
         {**base, "array": "1-9:2%2", "folder": False},
         {**base, **grid, "image": "a:1"},
         {"requires": NOWHERE, "image": "a:1", "image_mode": "docker", "cwd": "/app", "outputs": ["/out"]},

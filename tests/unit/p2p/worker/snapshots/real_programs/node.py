@@ -13,6 +13,7 @@ from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.snapshots.places import OneFolder
 from p2p.worker.snapshots.watcher import SnapshotWatcher
 from tests.support.pauses import local_pauser
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
@@ -75,7 +76,7 @@ class Node:
 
     def observe(self, folder):
         with patch.object(job_snapshots, "FileActivity", self._activity):
-            return asyncio.run(self.snapshots.observe(self.job, folder))
+            return asyncio.run(self.snapshots.observe(OneFolder(self.job, folder)))
 
     def _activity(self, *arguments, **options):
         return FileActivity(*arguments, **options | {"started": 0.0, "clock": self._clock})
