@@ -558,7 +558,7 @@ FAULTS: dict[str, Fault] = {
     "a trial publishes the fleet's model": Fault(
         "569780bc",
         "coordination/jobs/kind_programs.py",
-        'program.keys() & {"publish", "publish_if"}',
+        'program.keys() & {"publish", "publish_if", "service"}',
         "set()",
         "tests/unit/coordination/leader/definitions/test_programs.py::test_job_with_its_own_command_does_not_publish_and_is_told",
     ),
@@ -2704,7 +2704,7 @@ FAULTS: dict[str, Fault] = {
     "a service keeps serving a withdrawn model": Fault(
         "8119ca6d4",
         "coordination/queue/versions/tracking.py",
-        'with_descent and "service" in spec:',
+        'with_descent and ("service" in spec or "follow" in spec):',
         "False:",
         "tests/unit/coordination/leader/test_service_updates.py::test_withdrawn_model_gets_no_connections_and_its_service_restarts",
     ),
