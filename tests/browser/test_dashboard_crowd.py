@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from bench.crowd import capabilities
+from bench.survey.crowd import capabilities
 from tests.browser.conftest import REFUSED, SIZE, Watched, serious
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 
@@ -123,7 +123,7 @@ def crowded(start_node: Callable[..., NodeProcess]) -> Iterator[NodeProcess]:
         nodes = node.request("GET", "/nodes")[1]["nodes"]
         return len(nodes) == MEMBERS and sum(known["resources"] is not None for known in nodes.values()) >= MEMBERS - 2
 
-    command = [sys.executable, "-m", "bench.crowd", "--node", node.address, "--members", str(MEMBERS)]
+    command = [sys.executable, "-m", "bench.survey.crowd", "--node", node.address, "--members", str(MEMBERS)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as crowd:
         try:
             assert crowd.stdout is not None

@@ -5,7 +5,7 @@ and requests for state and capabilities. To save CPU time, the members do not pr
 member sends the node the updates that gossip would carry, including each member's announcement every 30 s. Linux only:
 on other systems 127.1.x.y is not a loopback address.
 
-Usage: python -m bench.crowd --node HOST:PORT [--members N]
+Usage: python -m bench.survey.crowd --node HOST:PORT [--members N]
 """
 
 from __future__ import annotations
