@@ -7,12 +7,10 @@ without outputs. One more case adds a log that grows, so that snapshots are take
 same program saving into a folder that is not declared. The other node stands for another machine, so it never shares
 the program's core. The job's node is measured on the other core, and on the program's own core.
 
-*memory*: the growth of each node's resident set while one large file is stored, copied and restored for a retry.
-
 *large*: each node's peak resident set, and its CPU time per GB, until a checkpoint of 8 GB is a snapshot, beside those
 for 200 MB. It needs up to 24 GB of disk, so it runs only when it is named.
 
-Usage: python -m bench.snapshots [watch] [train] [memory] [large] [--seconds N]
+Usage: python -m bench.snapshots [watch] [train] [large] [--seconds N]
 """
 
 from __future__ import annotations
@@ -29,7 +27,6 @@ from typing import Any
 
 import psutil
 
-from bench.files import Memory
 from bench.harness import delete_run, new_folder, report
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
@@ -79,8 +76,6 @@ os.remove(f"{folder}/model.pt")
 LARGE = """
 import os, sys, time
 megabytes, stop = int(sys.argv[1]), sys.argv[2]
-if os.path.exists(stop):
-    sys.exit(os.path.getsize("out/model.pt") != megabytes * 1_000_000)
 os.makedirs("out", exist_ok=True)
 with open("out/model.pt", "wb") as file:
     for _ in range(megabytes):
@@ -201,29 +196,6 @@ def train(seconds: int) -> tuple[Rows, dict[str, Any]]:
     return rows, figures
 
 
-# -- memory ------------------------------------------------------------------------------------------------------------
-
-
-def grown_mb(megabytes: int) -> list[float]:
-    with pair() as cluster, Memory(cluster.all) as resident:
-        node, stop = cluster.all[0], cluster.folder / "stop"
-        job = submit(node, LARGE, megabytes, stop, outputs=["out"], max_attempts=2, retry_backoff_seconds=0)
-        wait_for_snapshot(node, job, "size", megabytes * 1_000_000)
-        stop.touch()
-        if node.wait_for(job, "completed", "failed", seconds=PATIENCE_SECONDS)["state"] == "failed":
-            raise SystemExit(f"the second attempt of job {job} did not find the file")
-    return resident.grown_mb()
-
-
-def memory(_: int) -> tuple[Rows, dict[int, list[float]]]:
-    grown = {megabytes: grown_mb(megabytes) for megabytes in (200, 2_000)}
-    rows = [
-        (f"memory, a file of {megabytes:,} MB", f"{own:+.0f} MiB on the job's node, {other:+.0f} MiB on the other")
-        for megabytes, (own, other) in grown.items()
-    ]
-    return rows, grown
-
-
 # -- large -------------------------------------------------------------------------------------------------------------
 
 
@@ -260,7 +232,7 @@ def large(_: int) -> tuple[Rows, dict[int, Any]]:
 
 
 def main() -> None:
-    parts = {"watch": watch, "train": train, "memory": memory, "large": large}
+    parts = {"watch": watch, "train": train, "large": large}
     flags = argparse.ArgumentParser(description="Measure the cost of snapshots of a running job's output folder.")
     flags.add_argument(
         "parts", nargs="*", metavar="PART", help=f"parts to run: {', '.join(parts)} (default: all but large)"
@@ -273,7 +245,7 @@ def main() -> None:
         flags.error(f"unknown part: {', '.join(sorted(unknown))}")
     rows: Rows = []
     figures: dict[str, Any] = {"bench": "snapshots"}
-    for name in options.parts or ("watch", "train", "memory"):
+    for name in options.parts or ("watch", "train"):
         more, figures[name] = parts[name](options.seconds)
         rows += more
     report("Snapshots of a running job", rows, figures)

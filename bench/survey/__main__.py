@@ -6,9 +6,10 @@ import argparse
 import itertools
 import re
 import shlex
+import signal
 import sys
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from statistics import median
 
 from bench.harness import report
@@ -36,25 +37,28 @@ def chosen_rows(subject: Subject, patterns: Sequence[str]) -> list[Row]:
     return rows[::-1]
 
 
-def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row, Cost]:
+def turns_of(rows: Sequence[Row]) -> Iterator[list[Row]]:
     """Consecutive reads take turns, so that a short-lived cache does not hide their cost."""
-    costs: defaultdict[Row, list[Cost]] = defaultdict(list)
     for is_write, group in itertools.groupby(rows, lambda row: row.is_write):
-        pids = bed.processes()
-        for row in list(group) * (1 if is_write else TURNS):
-            if row in errors or (costs[row] and costs[row][-1].node_ms + costs[row][-1].client_ms > LONG_MS):
+        yield from [list(group)] * (1 if is_write else TURNS)
+
+
+def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row, Cost]:
+    costs: defaultdict[Row, list[Cost]] = defaultdict(list)
+    for turn in turns_of(rows):
+        bed.settle()
+        for row in turn:
+            if row in errors or any(cost.node_ms + cost.client_ms > LONG_MS for cost in costs[row]):
                 continue
-            print(f"  {row.name or 'setup'} {row.interface}", file=sys.stderr)
             try:
-                costs[row].append(bed.measure(row, bed.processes() if is_write else pids))
+                cost = bed.measure(row)
             except RowFailed as error:
                 errors[row] = f"at size {bed.size:,}: {error}"
-                if is_write:
-                    return _medians(costs)
-    return _medians(costs)
-
-
-def _medians(costs: dict[Row, list[Cost]]) -> dict[Row, Cost]:
+                print(f"  {row.name}/{row.interface} failed: {error}", file=sys.stderr)
+                continue
+            if row.name and not costs[row]:
+                print(f"  {row.name}/{row.interface}: {cost.node_ms:,.0f} + {cost.client_ms:,.0f} ms", file=sys.stderr)
+            costs[row].append(cost)
     return {row: Cost(*map(median, zip(*turns, strict=True))) for row, turns in costs.items() if turns and row.name}
 
 
@@ -69,8 +73,6 @@ def survey(subject: Subject, options: argparse.Namespace, browser: Browser) -> t
             costs.append(run_rows(bed, rows, errors))
             if options.pause and size > usual:
                 _pause(bed)
-        if any(row.is_write for row in errors):
-            rows = [row for row in rows if row in costs[0] or not row.name]
     results = [Result(name_of(subject, row), row, costs[0][row], cost) for row, cost in costs[1].items()]
     return results, [f"{name_of(subject, row)} failed {error}" for row, error in errors.items()]
 
@@ -78,7 +80,7 @@ def survey(subject: Subject, options: argparse.Namespace, browser: Browser) -> t
 def _pause(bed: Bed) -> None:
     exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in bed.variables.items())
     (script := bed.folder / "enter.sh").write_text(f"{exports}cd {shlex.quote(str(bed.folder))}\n")
-    print(f"Nodes and runners: {bed.processes()}. Source {script} to run rows. Press Enter to go on.", file=sys.stderr)
+    print(f"Nodes and runners: {bed.pids}. Source {script} to run rows. Press Enter to go on.", file=sys.stderr)
     sys.stdin.readline()
 
 
@@ -107,6 +109,7 @@ def main() -> None:
                 action = row.action if isinstance(row.action, str) else f"{row.action.__qualname__}()"
                 print(name_of(subject, row) if row.name else f"{subject.name} (setup)", action, sep="\t")
         return
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
     with Browser() as browser:
         outcomes = [survey(subject, options, browser) for subject in subjects]
     results = sorted((result for results, _ in outcomes for result in results), key=lambda result: -result.score)

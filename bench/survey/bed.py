@@ -13,21 +13,23 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from string import Template
+from unittest.mock import patch
 
 from bench.harness import ROOT, delete_run
 from bench.peers.file_tasks import cpu_seconds
 from bench.survey.browser import Browser
-from bench.survey.rows import Cost, Row, Subject
+from bench.survey.relay import relay_to
+from bench.survey.rows import Cost, Row, Subject, Target
 from tests.support.nodes import ClusterProcesses, runner_and_jobs
 
 PATIENCE_SECONDS = 600.0
 QUIET_SECONDS, QUIET_SHARE = 1.0, 0.05  # of a core, for each node
-LONGEST_SETTLING_SECONDS = 60.0
+LONGEST_SETTLING_SECONDS = 30.0
 SETTINGS = {"queue": {"lease_seconds": 3600}}  # scripted workers do not renew their leases
 # A process inherits its parent's peak memory, so a small one starts the client.
 METER = """
 import os, sys
-_, status, used = os.wait4(os.posix_spawnp("bash", ["bash", "-e", "-c", sys.argv[1]], os.environ), 0)
+_, status, used = os.wait4(os.posix_spawnp("bash", ["bash", "-euc", sys.argv[1]], os.environ), 0)
 print(f"\\n{used.ru_utime + used.ru_stime} {used.ru_maxrss}", file=sys.stderr)
 sys.exit(status != 0)
 """
@@ -43,6 +45,7 @@ class Bed:
         self.cluster, self.size, self.cleanup, self._browser = cluster, size, cleanup, browser
         self.folder = cluster.folder / "client"
         self.variables = {"N": str(size), "P2P_URL": cluster.all[0].url}
+        self.pids: list[int] = []  # of the nodes and their runners
         self._idle_share = 0.0
         self._prepare_client()
 
@@ -58,6 +61,7 @@ class Bed:
             "RINGRIFT_CLUSTER_AUTH_TOKEN": self.cluster.token or "",
         }
         for node in self.cluster.all:
+            node.prefix = ["setsid"]  # see `NodeProcess.start`
             node.environment |= {name: self.variables[name] for name in ("PATH", "PYTHONPATH")}
 
     def start(self) -> None:
@@ -65,32 +69,39 @@ class Bed:
         self.cluster.start(voters=len(self.cluster.all))
         self.variables["P2P_URL"] = self.cluster.leader().url
 
-    def measure(self, row: Row, pids: list[int]) -> Cost:
-        """Runs a row. `pids` are those of `processes`. A write lasts until the nodes are quiet again."""
-        memory = {pid: _reset_peak_mb(pid) for pid in pids}
-        before, started = cpu_seconds(pids), time.monotonic()
-        client_seconds, client_mb = self._run(row)
-        if row.is_write:
-            pids = self.processes()
-            self.settle(pids)
-        node_seconds = cpu_seconds(pids) - before - self._idle_share * (time.monotonic() - started)
-        node_mb = max((_memory_mb(pid, "VmHWM") - memory.get(pid, 0) for pid in pids), default=0)
+    def measure(self, row: Row) -> Cost:
+        """Runs a row. A write lasts until the nodes are quiet again."""
+        memory = {pid: _reset_peak_mb(pid) for pid in self.pids}
+        idle_share, started, url = self._idle_share, time.monotonic(), self.variables["P2P_URL"]
+
+        def clock() -> float:
+            return cpu_seconds(self.pids) - idle_share * (time.monotonic() - started)
+
+        if row.is_write or row.target is Target.LINEAR:
+            before = clock()
+            client_seconds, client_mb = self._run(row)
+            if row.is_write:
+                self.settle()
+            node_seconds = clock() - before
+        else:
+            with relay_to(int(url.rpartition(":")[2]), clock) as relay, patch.dict(self.variables, P2P_URL=relay.url):
+                client_seconds, client_mb = self._run(row)
+            node_seconds = relay.seconds
+        node_mb = max((_memory_mb(pid, "VmHWM") - memory.get(pid, 0) for pid in self.pids), default=0)
         return Cost(max(node_seconds, 0) * 1000, client_seconds * 1000, node_mb, client_mb)
 
-    def processes(self) -> list[int]:
-        """The pids of the running nodes and their runners."""
+    def settle(self) -> None:
+        """Waits until the nodes are quiet, and notes their processes and their idle use."""
         nodes = [node for node in self.cluster.all if node.running]
-        runners = (process for process in runner_and_jobs(*nodes) if _is_runner(process.pid))
-        return [*(node.process.pid for node in nodes if node.process), *(runner.pid for runner in runners)]
-
-    def settle(self, pids: list[int]) -> None:
-        """Waits until the nodes are quiet, and notes their idle use."""
+        self.pids = [node.process.pid for node in nodes if node.process]
+        self.pids += [process.pid for process in runner_and_jobs(*nodes) if _is_runner(process.pid)]
         deadline = time.monotonic() + LONGEST_SETTLING_SECONDS
         while True:
-            before, started = cpu_seconds(pids), time.monotonic()
+            before, started = cpu_seconds(self.pids), time.monotonic()
             time.sleep(QUIET_SECONDS)
-            self._idle_share = (cpu_seconds(pids) - before) / (time.monotonic() - started)
-            if self._idle_share < QUIET_SHARE * len(self.cluster.all) or time.monotonic() > deadline:
+            share = (cpu_seconds(self.pids) - before) / (time.monotonic() - started)
+            self._idle_share = min(share, QUIET_SHARE * len(nodes))
+            if share <= QUIET_SHARE * len(nodes) or time.monotonic() > deadline:
                 return
 
     def shell(self, line: str) -> tuple[Path, float, float]:
@@ -112,7 +123,7 @@ class Bed:
             row.action(self)
             return 0, 0
         if row.interface == "dashboard":
-            url = Template(f"$P2P_URL/dashboard{row.action}").substitute(self.variables)
+            url = Template(f"$P2P_URL/dashboard{row.action}").safe_substitute(self.variables)
             visit = self._browser.visit(url, self.cluster.token)
             if visit.errors:
                 raise RowFailed(f"{url}: {visit.errors[0]}")
@@ -135,7 +146,6 @@ def bed_for(subject: Subject, size: int, parent: str, browser: Browser) -> Itera
         bed = Bed(cluster, size, browser, cleanup)
         bed.start()
         bed.shell("p2pctl submit --wait --no-cwd -- true")
-        bed.settle(bed.processes())
         yield bed
 
 

@@ -45,7 +45,7 @@ YEAR = [
     curl("job", EVERYDAY, "/jobs/$JOB"),
     p2pctl("job", EVERYDAY, "job $JOB"),
     python("job", EVERYDAY, "client.job(env['JOB']).record()"),
-    p2pctl("job-by-name", EVERYDAY, "job 'play 1-1'"),
+    p2pctl("job-by-name", EVERYDAY, "job oldest"),
     p2pctl("why", EVERYDAY, "why $JOB"),
     p2pctl("why-array", EVERYDAY, "why $ARRAY"),
     curl("logs", EVERYDAY, "/jobs/$JOB/logs"),

@@ -45,11 +45,12 @@ PLAY = 'echo "game $P2P_JOB_ID"; mkdir -p games; echo "$P2P_JOB_ID" > games/game
 
 
 def fill(bed: Bed) -> None:
-    """Leaves the nodes stopped. `$JOB` and `$ARRAY` are from the middle of the year."""
+    """Leaves the nodes stopped. `$JOB` and `$ARRAY` are from the middle of the year, and the name `oldest`
+    from its start."""
     (bed.folder / "project").mkdir()
     (bed.folder / "project/play.sh").write_text(PLAY)
     bed.shell(SUBMIT.format("--array 1-2") + "; " + SUBMIT.format("--publish games"))
-    bed.settle(bed.processes())
+    bed.settle()
     bed.cluster.destroy()
     nodes = bed.cluster.all
     source = min(nodes, key=_applied)  # the journal of every node reaches this far
@@ -107,6 +108,8 @@ class Year:
     def _single_job(self, batch: int, number: int, user: str) -> c.NewJob:
         job = self._single.jobs[0]
         spec = json.loads(job.spec) | {"name": f"play {batch}-{number}", "user": user}
+        if (batch, number) == (1, 1):
+            spec |= {"name": "oldest", "user": json.loads(job.spec)["user"]}
         return job._replace(id=_id(batch, number), group=f"group{batch % 7}", spec=json.dumps(spec).encode())
 
     def _run(

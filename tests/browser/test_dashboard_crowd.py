@@ -1,4 +1,4 @@
-"""The map with many nodes: small tiles, one tab stop and arrow keys. `bench.dashboard` measures its speed."""
+"""The map with many nodes: small tiles, one tab stop and arrow keys. `bench.survey` measures its speed."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """The work of storing, resuming and fetching a tree grows linearly with its files. Operations are counted, not timed;
-`bench.outputs` measures CPU time."""
+`bench.survey` measures CPU time."""
 
 from __future__ import annotations
 
