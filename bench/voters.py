@@ -18,15 +18,15 @@ NOOP = {"command": ["true"], "requires": {"cpus": 900}}
 
 @contextlib.contextmanager
 def voters(
-    n: int = 3, *flags: str, settings: dict[str, Any] | None = None, voting: int | None = None, tls: bool = False
+    n: int = 3, *flags: str, settings: dict[str, Any] | None = None, tls: bool = False
 ) -> Iterator[ClusterProcesses]:
-    """A cluster of `n` nodes without workers or populators, of which `voting` (default: all) are voters."""
+    """A cluster of `n` nodes without workers or populators."""
     folder = new_folder()
     cluster = ClusterProcesses(folder, n, flags=["--no-populate", "--no-worker", *flags], settings=settings)
     try:
         if tls:
             cluster.use_token(secrets.token_hex(32))
-        cluster.start(voters=voting or (n if n > 2 else 1))
+        cluster.start(voters=n if n > 2 else 1)
         yield cluster
     finally:
         cluster.destroy()

@@ -10,7 +10,6 @@ import signal
 import sys
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from statistics import median
 
 from bench.harness import report
 from bench.survey.bed import Bed, RowFailed, bed_for
@@ -18,7 +17,7 @@ from bench.survey.browser import Browser
 from bench.survey.rows import TIMES, Cost, Result, Row, Subject
 from bench.survey.table import SUBJECTS
 
-TURNS = 3
+TURNS = 2  # the first may pay for imports on the node
 LONG_MS = 1_500  # a read that takes longer has one turn
 HEADING = "score  target       node CPU, ms     client CPU, ms  node MB  client MB  growth: time  memory"
 
@@ -59,7 +58,13 @@ def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row,
             if row.name and not costs[row]:
                 print(f"  {row.name}/{row.interface}: {cost.node_ms:,.0f} + {cost.client_ms:,.0f} ms", file=sys.stderr)
             costs[row].append(cost)
-    return {row: Cost(*map(median, zip(*turns, strict=True))) for row, turns in costs.items() if turns and row.name}
+    return {row: _typical(turns) for row, turns in costs.items() if turns and row.name}
+
+
+def _typical(turns: Sequence[Cost]) -> Cost:
+    """The least time, and the most memory: a node that has grown once does not grow again."""
+    node_ms, client_ms, node_mb, client_mb = zip(*turns, strict=True)
+    return Cost(min(node_ms), min(client_ms), max(node_mb), max(client_mb))
 
 
 def survey(subject: Subject, options: argparse.Namespace, browser: Browser) -> tuple[list[Result], list[str]]:

@@ -61,7 +61,6 @@ class Bed:
             "RINGRIFT_CLUSTER_AUTH_TOKEN": self.cluster.token or "",
         }
         for node in self.cluster.all:
-            node.prefix = ["setsid"]  # see `NodeProcess.start`
             node.environment |= {name: self.variables[name] for name in ("PATH", "PYTHONPATH")}
 
     def start(self) -> None:

@@ -85,7 +85,7 @@ YEAR = [
     p2pctl(
         "new-job", LEVEL, "submit --wait --working-dir project --output games --publish games -- sh play.sh"
     ).writes(),
-    p2pctl("job-with-window", LEVEL, "submit --wait --input games@last:20 -- true").writes(),
+    p2pctl("job-with-window", LEVEL, "submit --wait --input games@last20:in -- true").writes(),
     p2pctl("tag", LEVEL, "files tag games@2 good").writes(),
     p2pctl("drop", LEVEL, "files drop games@3").writes(),
     p2pctl("rollback", LINEAR, "files rollback games@2 --dry-run").writes(),
@@ -213,6 +213,7 @@ TRAINING = [
 ]
 
 PLAY = """sh -c 'echo played; echo $P2P_JOB_ID > $P2P_OUTPUT_DIR/game'"""
+DISTINCT = "[dict(command=['true'], requires=dict(cpus=0.01, memory_mb=20 + n % 500)) for n in range(N)]"
 ARRAY = [
     p2pctl(
         "run", LINEAR, f"submit --no-cwd --cpus 0.25 --array 1-$N -- {PLAY} >id; p2pctl wait $(<id) >&2; cat id"
@@ -222,6 +223,7 @@ ARRAY = [
     p2pctl("grep", LINEAR, "logs $ARRAY --grep played"),
     p2pctl("from", LINEAR, "submit --wait --no-cwd --from $ARRAY:in -- true").writes(),
     python("submit-each", LINEAR, "client.wait([client.submit(['true'], cpus=0.25) for _ in range(N)])").writes(),
+    python("distinct", LINEAR, f"{QUEUE}.add_jobs({DISTINCT}); client.submit(['true'], priority=0).result()").writes(),
     python("map", LINEAR, "client.map(abs, range(N * 100)).result()").writes(),
     python("executor", LINEAR, "with client.executor(2) as pool: list(pool.map(abs, range(N * 20)))").writes(),
     setup(inputs.components),
