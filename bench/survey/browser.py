@@ -54,6 +54,9 @@ def _load(page: sync_api.Page, url: str) -> list[str]:
     is_answered: dict[str, bool] = {}
     errors: list[str] = []
 
+    def started(request: sync_api.Request) -> None:
+        is_answered.setdefault(request.url, any(stream in request.url for stream in STREAMS))
+
     def finished(request: sync_api.Request) -> None:
         is_answered[request.url] = True
 
@@ -61,9 +64,7 @@ def _load(page: sync_api.Page, url: str) -> list[str]:
         if response.status >= 400:
             errors.append(f"{response.status} for {response.url}")
 
-    page.on(
-        "request", lambda request: is_answered.setdefault(request.url, any(s in request.url for s in STREAMS)) and None
-    )
+    page.on("request", started)
     page.on("requestfinished", finished)
     page.on("requestfailed", finished)
     page.on("response", check)
