@@ -46,7 +46,7 @@ class Bed:
         self.folder = cluster.folder / "client"
         self.variables = {"N": str(size), "P2P_URL": cluster.all[0].url}
         self.pids: list[int] = []  # of the nodes and their runners
-        self._idle_share = 0.0
+        self._idle_share = QUIET_SHARE * len(cluster.all)  # the lowest use of a core that was seen
         self._prepare_client()
 
     def _prepare_client(self) -> None:
@@ -95,11 +95,11 @@ class Bed:
         self.pids = [node.process.pid for node in nodes if node.process]
         self.pids += [process.pid for process in runner_and_jobs(*nodes) if _is_runner(process.pid)]
         deadline = time.monotonic() + LONGEST_SETTLING_SECONDS
-        while True:
+        while nodes:
             before, started = cpu_seconds(self.pids), time.monotonic()
             time.sleep(QUIET_SECONDS)
             share = (cpu_seconds(self.pids) - before) / (time.monotonic() - started)
-            self._idle_share = min(share, QUIET_SHARE * len(nodes))
+            self._idle_share = min(share, self._idle_share)
             if share <= QUIET_SHARE * len(nodes) or time.monotonic() > deadline:
                 return
 
