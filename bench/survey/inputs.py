@@ -76,7 +76,7 @@ def team(bed: Bed) -> None:
     for n in range(bed.size):
         _post(bed, "/users", {"name": f"user{n}", "role": "member"})
         _post(bed, "/quotas", {"user": f"user{n}", "gpus": 4})
-        _post(bed, f"/secrets/key{n}", {"value": f"secret value {n}", "user": f"user{n}"})
+        _post(bed, f"/secrets/key{n}?user=user{n}", {"value": f"secret value {n}"})
     kinds = {f"kind{n}": WAITS | {"populate": {"pending": 2}} for n in range(bed.size)}
     schedules = {f"nightly{n}": {"cron": f"{n % 60} 3 1 1 *", "job": {"kind": f"kind{n}"}} for n in range(bed.size)}
     (bed.folder / "jobs.yaml").write_text(
