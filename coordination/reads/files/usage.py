@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass
+from functools import cache
 from heapq import nlargest
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Annotated, Any, Literal, NamedTuple
 
 from typing_extensions import TypedDict
@@ -18,9 +21,9 @@ from coordination.responses import says
 
 _Part = Literal["outputs", "snapshots", "logs", "inputs"]
 _SUMS: dict[_Part, str] = {
-    "outputs": "SELECT seq, total(size) FROM (SELECT DISTINCT seq, root, size FROM outputs) GROUP BY seq",
-    "logs": "SELECT seq, total(size) FROM stored_logs WHERE size > 0 GROUP BY seq",
-    "snapshots": "SELECT seq, total(size) FROM saved_files JOIN jobs USING (seq) WHERE finished_ms IS NULL GROUP BY 1",
+    "outputs": "SELECT seq, sum(size) FROM (SELECT DISTINCT seq, root, size FROM outputs) GROUP BY seq",
+    "logs": "SELECT seq, sum(size) FROM stored_logs WHERE size > 0 GROUP BY seq",
+    "snapshots": "SELECT seq, sum(size) FROM saved_files JOIN jobs USING (seq) WHERE finished_ms IS NULL GROUP BY 1",
 }
 # Without the trees that count as the job's outputs or as its newest snapshot.
 _EARLIER = (
@@ -86,29 +89,47 @@ class StoredUsage(TypedDict):
     size: Annotated[int, says("bytes of all jobs and names")]
 
 
+@dataclass(slots=True)
+class _Owner:
+    """A job, or an array with its members."""
+
+    id: str
+    name: str | None
+    user: str | None
+    state: str
+    numbers: list[int]
+    size: int
+
+
 def usage(run: Callable[..., Any], tree_sizes: Mapping[str, int], limit: int) -> StoredUsage:
     """The `limit` largest of each list. The queue does not record the sizes of working directories and inputs, so only
     those in `tree_sizes` (by root) are counted. `run` executes a statement."""
-    jobs = _by_job(run, list(_parts(run, tree_sizes)))
-    by_user = _grouped((job["user"], job["size"]) for job in jobs)
-    by_name = _grouped((job["name"], job["size"]) for job in jobs)
+    parts: dict[_Part, dict[int, int]] = {part: dict(run(query, ())) for part, query in _SUMS.items()}
+    parts["inputs"] = {}
+    for seq, part, size in _further_parts(run, tree_sizes):
+        parts[part][seq] = parts[part].get(seq, 0) + size
+    by_seq = Counter[int]()
+    for sizes in parts.values():
+        by_seq.update(sizes)
+    jobs = [owner for owner in _owners(run, by_seq) if owner.size]
+    by_user = _grouped((job.user, job.size) for job in jobs)
+    by_name = _grouped((job.name, job.size) for job in jobs)
     users = [UserUsage(user=user, jobs=len(sizes), size=sum(sizes)) for user, sizes in by_user.items()]
     job_names = [JobNameUsage(name=name, jobs=len(sizes), size=sum(sizes)) for name, sizes in by_name.items() if name]
     names = [NameUsage(name=name, versions=count, size=int(size)) for name, count, size in run(_NAMES, ())]
+    pinned = {seq for (seq,) in run("SELECT seq FROM kept_jobs WHERE pinned", ())}
     return {
-        "jobs": nlargest(limit, jobs, key=itemgetter("size")),
+        "jobs": [_in_detail(job, parts, pinned) for job in nlargest(limit, jobs, key=attrgetter("size"))],
         "users": nlargest(limit, users, key=itemgetter("size")),
         "job_names": nlargest(limit, job_names, key=itemgetter("size")),
         "names": nlargest(limit, names, key=itemgetter("size")),
         "counts": {"jobs": len(jobs), "users": len(users), "job_names": len(job_names), "names": len(names)},
-        "size": sum(job["size"] for job in jobs) + sum(name["size"] for name in names),
+        "size": sum(job.size for job in jobs) + sum(name["size"] for name in names),
     }
 
 
-def _parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[tuple[int, _Part, int]]:
+def _further_parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[tuple[int, _Part, int]]:
     """(the number of a job or an array, a field of `JobUsage`, bytes)."""
-    for part, query in _SUMS.items():
-        yield from ((seq, part, int(size)) for seq, size in run(query, ()))
     # The trees of older snapshots mostly share their content with the newest. A completed job keeps only checkpoints.
     newest = (
         "SELECT seq, state, body FROM snapshots s JOIN jobs USING (seq) "
@@ -126,28 +147,36 @@ def _parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[t
         yield from ((seq, "inputs", size) for (seq,) in run(_UNNAMED_INPUTS, (root,)))
 
 
-def _by_job(run: Callable[..., Any], parts: list[tuple[int, _Part, int]]) -> list[JobUsage]:
-    owners: dict[int, JobUsage] = {}  # by number; the members of an array share one
-    found: dict[str, JobUsage] = {}
+def _owners(run: Callable[..., Any], sizes: Mapping[int, int]) -> Iterator[_Owner]:
+    """`sizes` are by number. The members of an array count for the array."""
+    arrays: dict[str, _Owner] = {}
     for seq, id, state, template in run("SELECT seq, id, state, template FROM arrays", ()):
         spec = of_template(template)
-        owners[seq] = found[id] = _empty(id, spec.get("name"), spec.get("user"), state or "running")
-    for seq, id, state, labels in run(_JOBS, (json.dumps(sorted({seq for seq, _, _ in parts})),)):
-        name, user = json.loads(labels)
-        owners[seq] = found.setdefault(id.partition(".")[0], _empty(id, name, user, state))
-    for seq, part, size in parts:
-        if (owner := owners.get(seq)) is not None:
-            owner[part] += size
-            owner["size"] += size
-    for (seq,) in run("SELECT seq FROM kept_jobs WHERE pinned", ()):
-        if seq in owners:
-            owners[seq]["pinned"] = True
-    return [job for job in found.values() if job["size"]]
+        arrays[id] = _Owner(id, spec.get("name"), spec.get("user"), state or "running", [seq], sizes.get(seq, 0))
+    parsed = cache(json.loads)  # most jobs share their labels
+    for seq, id, state, labels in run(_JOBS, (json.dumps(sorted(sizes)),)):
+        if (array := arrays.get(id.partition(".")[0])) is not None:
+            array.numbers.append(seq)
+            array.size += sizes[seq]
+        else:
+            name, user = parsed(labels)
+            yield _Owner(id, name, user, state, [seq], sizes[seq])
+    yield from arrays.values()
 
 
-def _empty(id: str, name: str | None, user: str | None, state: str) -> JobUsage:
+def _in_detail(owner: _Owner, parts: Mapping[_Part, Mapping[int, int]], pinned: Set[int]) -> JobUsage:
+    size_of = {part: sum(sizes.get(seq, 0) for seq in owner.numbers) for part, sizes in parts.items()}
     return JobUsage(
-        id=id, name=name, user=user, state=state, pinned=False, outputs=0, snapshots=0, logs=0, inputs=0, size=0
+        id=owner.id,
+        name=owner.name,
+        user=owner.user,
+        state=owner.state,
+        pinned=not pinned.isdisjoint(owner.numbers),
+        outputs=size_of["outputs"],
+        snapshots=size_of["snapshots"],
+        logs=size_of["logs"],
+        inputs=size_of["inputs"],
+        size=owner.size,
     )
 
 
