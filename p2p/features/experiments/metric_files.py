@@ -131,7 +131,7 @@ def in_shared_directory(job: LocalJob) -> str | None:
 
 def _in_places(places: list[SnapshotPlace]) -> Iterator[tuple[bytes, Stamp]]:
     for place in places:
-        for path, stamp in list_place(place).items():
+        for path, stamp in list_place(place, wants=_has_metric_name).items():
             yield os.fsencode(place.path) + path[len(place.prefix) :], stamp
 
 

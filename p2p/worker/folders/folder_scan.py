@@ -80,10 +80,12 @@ def walk(
     skips: Callable[[bytes, bytes], bool],
     is_foreign: Callable[[bytes, Set[bytes]], bool],
     atimes: dict[bytes, int] | None = None,
+    wants: Callable[[bytes], bool] | None = None,
 ) -> Iterator[ScannedPath]:
     """Everything below `top`, with directories before their contents. No link below it is followed. An entry is left
     out if it `skips` its path and name, and a directory also if it `is_foreign` by its path and the names in it.
-    Adds the access times to `atimes`, because a read makes no new `Stamp`."""
+    Adds the access times to `atimes`, because a read makes no new `Stamp`. With `wants`, only the files whose names it
+    accepts are examined."""
     waiting = [(b"", UNKNOWN, os.fsencode(top))]
     while waiting:
         folder, folder_stamp, location = waiting.pop()
@@ -102,6 +104,8 @@ def walk(
                 if skips(path := folder + b"/" + name if folder else name, name):
                     continue
                 try:
+                    if wants is not None and not (wants(name) or entry.is_dir(follow_symlinks=False)):
+                        continue
                     stamp = Stamp.of(status := entry.stat(follow_symlinks=False))
                     if atimes is not None:
                         atimes[path] = status.st_atime_ns

@@ -28,12 +28,18 @@ class GrowthMark(NamedTuple):
     checksum: int
 
     @classmethod
-    def of(cls, handle: int, size: int) -> Self:
-        length = min(size, MARK_BYTES)
-        return cls(size, zlib.crc32(os.pread(handle, length, 0) + os.pread(handle, length, size - length)))
+    def of(cls, size: int, ends: bytes) -> Self:
+        return cls(size, zlib.crc32(ends))
 
     def holds(self, handle: int) -> bool:
-        return self == self.of(handle, self.size)
+        return self == self.of(self.size, _ends(handle, self.size))
+
+
+def _ends(handle: int, size: int) -> bytes:
+    """The start and the end of a file's first `size` bytes, or all of them if they are few."""
+    if size <= 2 * MARK_BYTES:
+        return os.pread(handle, size, 0)
+    return os.pread(handle, MARK_BYTES, 0) + os.pread(handle, MARK_BYTES, size - MARK_BYTES)
 
 
 class WritePace(NamedTuple):
@@ -132,8 +138,8 @@ class Growth:
         """Updates what is `known` of a file. Returns whether its previous mark still holds."""
         try:
             with open_quietly(self._places.locate(path)) as handle:
-                previous, known.mark = known.mark, GrowthMark.of(handle, size)
-                known.tail = os.pread(handle, min(size, TAIL_BYTES), max(size - TAIL_BYTES, 0))
+                ends = _ends(handle, size)
+                previous, known.mark, known.tail = known.mark, GrowthMark.of(size, ends), ends[-TAIL_BYTES:]
                 known.is_whole = formats.is_whole(handle, size, names.suffix(path))
                 return previous is None or previous.holds(handle)
         except OSError:

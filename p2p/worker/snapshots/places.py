@@ -330,11 +330,14 @@ def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifes
 
 
 def list_place(
-    place: SnapshotPlace, omitted: dict[bytes, Path] | None = None, atimes: dict[bytes, int] | None = None
+    place: SnapshotPlace,
+    omitted: dict[bytes, Path] | None = None,
+    atimes: dict[bytes, int] | None = None,
+    wants: Callable[[bytes], bool] | None = None,
 ) -> Listing:
     """Everything in a place, with directories before their contents. The directories that the node creates for every
     job, and a directory that is a whole project, are not listed themselves. Adds to `omitted` (see
-    `OmittedFiles.found`), and to `atimes` by the path inside the place."""
+    `OmittedFiles.found`), and to `atimes` by the path inside the place. See `walk` for `wants`."""
     listing: Listing = {}
     start = place.prefix + b"/"
     if place.prefix.startswith(DECLARED + b"/"):
@@ -347,7 +350,7 @@ def list_place(
 
     rules = _ProjectRules(place, {} if omitted is None else omitted) if place.is_project else _Rules(place)
     # An unreadable directory is reported when it is stored.
-    for found in walk(place.path, skips=rules.skips, is_foreign=rules.is_foreign, atimes=atimes):
+    for found in walk(place.path, skips=rules.skips, is_foreign=rules.is_foreign, atimes=atimes, wants=wants):
         listing[start + found.path] = found.stamp
     return _without(of_image, listing) if listing and (of_image := place.of_image()) else listing
 
