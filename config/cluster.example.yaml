@@ -132,6 +132,7 @@ archive:                          # a continuous backup (docs/operating/backup.m
 spot_notices:                     # the notice that a cloud reclaims this machine (docs/operating/pools.md)
   provider: null                  # aws, gcp or azure
   endpoint: null                  # metadata service URL; null: the provider's default
+  notice_seconds: null            # length of a notice that states no time; null: 120 on AWS, otherwise 30
 
 files:                            # the replicated file store (docs/concepts/files.md)
   copies: 2                       # number of nodes that store each file

@@ -411,11 +411,18 @@ class SpotNoticeSettings(Section):
     endpoint: str | None = Field(
         None, pattern=r"^https?://[^\s/?#@]+/?$", description="metadata service URL; null: the provider's default"
     )
+    notice_seconds: float | None = Field(
+        None,
+        gt=0,
+        le=86_400,
+        description="length of a notice that states no time, as on Google Cloud; null: 120 on AWS, otherwise 30",
+    )
 
     @model_validator(mode="after")
     def _has_provider(self) -> SpotNoticeSettings:
-        if self.endpoint is not None and self.provider is None:
-            raise ValueError("endpoint has no effect without provider")
+        for name in ("endpoint", "notice_seconds"):
+            if getattr(self, name) is not None and self.provider is None:
+                raise ValueError(f"{name} has no effect without provider")
         return self
 
 

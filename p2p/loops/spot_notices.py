@@ -37,13 +37,14 @@ class UnexpectedResponse(Exception):
 
 
 class SpotNoticeSource(ABC):
-    """One cloud's metadata service. `usual_seconds` is the notice that it gives if the response has no usable time."""
+    """One cloud's metadata service. `notice_seconds` is the length of a notice that has no usable time."""
 
     default_endpoint: ClassVar[str] = LINK_LOCAL
-    usual_seconds: ClassVar[float] = 30.0
+    default_seconds: ClassVar[float] = 30.0
 
-    def __init__(self, endpoint: str | None) -> None:
-        self.endpoint = (endpoint or self.default_endpoint).rstrip("/")
+    def __init__(self, settings: SpotNoticeSettings) -> None:
+        self.endpoint = (settings.endpoint or self.default_endpoint).rstrip("/")
+        self.notice_seconds = settings.notice_seconds or self.default_seconds
 
     @abstractmethod
     async def seconds_left(self, session: aiohttp.ClientSession) -> float | None:
@@ -65,13 +66,13 @@ class SpotNoticeSource(ABC):
         with suppress(ValueError, OverflowError):
             at = parse(str(text))
             return at.replace(tzinfo=at.tzinfo or UTC).timestamp() - time.time()
-        return self.usual_seconds
+        return self.notice_seconds
 
 
 class Aws(SpotNoticeSource):
     """Uses a session token (IMDSv2), which every instance accepts and many require."""
 
-    usual_seconds = 120.0
+    default_seconds = 120.0
     _token: str | None = None
 
     async def seconds_left(self, session: aiohttp.ClientSession) -> float | None:
@@ -91,7 +92,7 @@ class Aws(SpotNoticeSource):
 
 
 class Gcp(SpotNoticeSource):
-    """The notice has no time: the machine gets up to 30 s."""
+    """The notice has no time. The machine gets up to 30 s, unless it has a ``preemptionNoticeDuration``."""
 
     default_endpoint = "http://metadata.google.internal"
 
@@ -100,7 +101,7 @@ class Gcp(SpotNoticeSource):
         _, body = await self._request(session, "GET", path, {"Metadata-Flavor": "Google"})
         if body not in ("TRUE", "FALSE"):
             raise UnexpectedResponse(f"neither TRUE nor FALSE for {path}")
-        return self.usual_seconds if body == "TRUE" else None
+        return self.notice_seconds if body == "TRUE" else None
 
 
 class Azure(SpotNoticeSource):
@@ -139,7 +140,7 @@ class SpotNoticeLoop(Loop):
     ) -> None:
         super().__init__(INTERVAL_SECONDS)
         assert settings.provider is not None
-        self._cloud, self._provider = settings.provider, PROVIDERS[settings.provider](settings.endpoint)
+        self._cloud, self._provider = settings.provider, PROVIDERS[settings.provider](settings)
         self._on_notice, self._alerts, self._now_ms = on_notice, alerts, now_ms
         self._failing_since = math.inf  # monotonic
 

@@ -158,7 +158,7 @@ def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop
 def _notice_seconds(settings: Settings) -> float:
     """How long before its end this machine gets a notice; 0 if it gets none."""
     if provider := settings.spot_notices.provider:
-        return PROVIDERS[provider].usual_seconds
+        return PROVIDERS[provider](settings.spot_notices).notice_seconds
     work = settings.work
     return work.notice_seconds if settings.spot or work.drain_on_sigterm or work.ends_at else 0.0
 

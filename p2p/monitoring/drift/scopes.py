@@ -46,7 +46,7 @@ LOCAL_SETTINGS = frozenset({
     "queue.min_free_disk_mb",  # the leader applies it to submissions, but it describes the node's own disk
     *_section("cluster", "lost_seconds", "snapshot_entries", "keep_entries"),
     *_section("files", "capacity_mb", "disk_share", "keep_unused_hours", "bandwidth_mb", "cache_disk_share"),
-    *_section("spot_notices", "provider", "endpoint"),
+    *_section("spot_notices", "provider", "endpoint", "notice_seconds"),
     *_section("work", "max_jobs", "job_user", "shared_paths", "claim_wait_seconds", "log_cap_mb", "drain_on_sigterm",
               "notice_seconds", "ends_at", "memory_policy", "memory_headroom", "memory_cgroup", "container_engine",
               "keep_folders", "keep_folders_hours", "keep_folders_disk_share", "gpu_sample_seconds",

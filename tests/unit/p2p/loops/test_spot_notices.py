@@ -11,6 +11,7 @@ from pydantic import ValidationError
 from config.settings import SpotNoticeSettings
 from p2p.loops import spot_notices
 from p2p.loops.spot_notices import LEAST_NOTICE_SECONDS, PROVIDERS, SpotNoticeLoop
+from p2p.node.worker import _notice_seconds
 from tests.support.servers.metadata_mock import azure_event, metadata_service
 
 each_provider = pytest.mark.parametrize("provider", PROVIDERS)
@@ -24,10 +25,10 @@ def metadata(monkeypatch):
 
 
 class Watch:
-    def __init__(self, provider, endpoint):
+    def __init__(self, provider, endpoint, **fields):
         self.notices, self.breaches = [], {}
         alerts = SimpleNamespace(reconcile=lambda _, breaches, *a, **k: setattr(self, "breaches", breaches))
-        settings = SpotNoticeSettings(provider=provider, endpoint=endpoint)
+        settings = SpotNoticeSettings(provider=provider, endpoint=endpoint, **fields)
         self.loop = SpotNoticeLoop(settings, lambda seconds, why: self.notices.append(seconds), alerts, lambda: 0)
 
     async def turns(self, count=2):
@@ -43,6 +44,22 @@ async def test_a_notice_is_passed_on_once_with_its_time(metadata, provider):
     metadata.reclaimed_at = time.time() + 3_600
     (seconds,) = await watch.turns()
     assert seconds == 30 if provider == "gcp" else 3_000 < seconds <= 3_600
+
+
+@each_provider
+@pytest.mark.parametrize("length", [10, 120])
+async def test_configured_length_counts_unless_the_notice_has_a_time(metadata, provider, length):
+    metadata.reclaimed_at = time.time() + 3_600
+    (seconds,) = await Watch(provider, metadata.url, notice_seconds=length).turns()
+    assert seconds == length if provider == "gcp" else 3_000 < seconds <= 3_600
+
+
+@pytest.mark.parametrize(
+    ("fields", "seconds"),
+    [({"provider": "gcp"}, 30), ({"provider": "aws"}, 120), ({"provider": "gcp", "notice_seconds": 120}, 120)],
+)
+def test_saves_are_compared_with_the_length_of_the_notice(fields, seconds):
+    assert _notice_seconds(SimpleNamespace(spot_notices=SpotNoticeSettings(**fields))) == seconds
 
 
 async def test_an_expired_aws_token_is_replaced(metadata):
@@ -87,3 +104,9 @@ def test_notices_are_off_by_default():
 def test_an_endpoint_needs_a_provider_and_a_scheme(fields):
     with pytest.raises(ValidationError, match="endpoint"):
         SpotNoticeSettings(**fields)
+
+
+@pytest.mark.parametrize(("provider", "length"), [(None, 120), ("gcp", 0), ("gcp", float("nan")), ("gcp", 1e9)])
+def test_a_length_needs_a_provider_and_a_usable_value(provider, length):
+    with pytest.raises(ValidationError, match="notice_seconds"):
+        SpotNoticeSettings(provider=provider, notice_seconds=length)
