@@ -6,7 +6,7 @@ import http.client
 import json
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -15,6 +15,8 @@ from coordination.http.connection import PAUSE_SECONDS, Connection, is_transient
 from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, JsonObject
 
 REPLAYED = ": replayed"  # the comment that separates the events in a node's history from new ones
+LOST = "LOST"  # the message that counts the events that a listener has missed
+MOST_QUERY_CHARS = 6_000  # a node accepts request lines of 8,190 bytes, and common proxies about as many
 SILENCE_SECONDS = 40.0  # a node sends something at least every 15 s
 CHUNK_BYTES, MAX_LINE_BYTES = 1 << 16, 1 << 20
 
@@ -115,9 +117,25 @@ class EventStream:
         return True
 
 
-def follow_events(connection: Connection, query: Mapping[str, str]) -> Iterator[JsonObject]:
-    """The events from now on, forever. Raises only errors that another try would not cure."""
-    stream, started = EventStream(connection, query), False
+def follow_events(connection: Connection, jobs: Sequence[str] | None, group: str | None) -> Iterator[JsonObject]:
+    """The events of these jobs and this group from now on, forever. Raises only errors that another try would not cure.
+    The node filters the events, unless the ids do not fit into a request."""
+    of_group = {} if group is None else {"group": group}
+    query = of_group if jobs is None else {"jobs": ",".join(jobs), **of_group}
+    if jobs is None or len(urlencode(query)) <= MOST_QUERY_CHARS:
+        return _follow(EventStream(connection, query))
+    ids, events = frozenset(jobs), _follow(EventStream(connection, of_group))
+    return (event for event in events if event["event"] == LOST or is_about(event, ids))
+
+
+def is_about(fields: Mapping[str, object], ids: Container[str]) -> bool:
+    """Whether an event is about one of these jobs. An array's id selects its runs."""
+    job = str(fields.get("job", ""))
+    return job in ids or job.partition(".")[0] in ids
+
+
+def _follow(stream: EventStream) -> Iterator[JsonObject]:
+    started = False
     while True:
         try:
             if not started:

@@ -475,8 +475,7 @@ class Client:
         events resume from the new node's recent history. Events about nodes are each node's own observations, so they
         may differ or repeat.
         """
-        wanted = {"jobs": ",".join(map(_id, jobs)) if jobs is not None else None, "group": group}
-        return follow_events(self.connection, {name: value for name, value in wanted.items() if value is not None})
+        return follow_events(self.connection, None if jobs is None else [*map(_id, jobs)], group)
 
     def fetch(
         self,

@@ -16,11 +16,11 @@ from aiohttp import web
 
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
-from coordination.http.events import REPLAYED
+from coordination.http.events import LOST, REPLAYED, is_about
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import ProblemError
-from p2p.api.server.event_relay import LOST, EventRelay
+from p2p.api.server.event_relay import EventRelay
 from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import DIRECT, relay
@@ -148,20 +148,16 @@ class _Wanted:
     def __init__(self, request: web.Request) -> None:
         self._context, self._group = context(request), GROUP.of(request)
         jobs = JOBS.of(request)
-        self._jobs = None if jobs is None else ids_in(jobs)
+        self._jobs = None if jobs is None else frozenset(ids_in(jobs))
 
     async def of(self, batch: list[tuple[int, Event]]) -> list[tuple[int, Event]]:
         if self._jobs is not None:
-            batch = [item for item in batch if self._is_named(str(item[1].fields.get("job", "")))]
+            batch = [item for item in batch if is_about(item[1].fields, self._jobs)]
         if self._group is not None and batch:
             jobs = {str(event.fields["job"]) for _, event in batch if "job" in event.fields}
             groups = await self._context.dispatcher.ask(lambda reader: reader.groups(jobs))
             batch = [item for item in batch if groups.get(str(item[1].fields.get("job"))) == self._group]
         return batch
-
-    def _is_named(self, job: str) -> bool:
-        assert self._jobs is not None
-        return job in self._jobs or job.partition(".")[0] in self._jobs
 
 
 @asynccontextmanager

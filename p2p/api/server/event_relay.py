@@ -19,7 +19,7 @@ from typing import Any
 import aiohttp
 
 from coordination.events import Event, EventBus, EventType
-from coordination.http.events import REPLAYED, Parser
+from coordination.http.events import LOST, REPLAYED, Parser
 from coordination.leader.monitoring.leader_events import key_of
 from p2p.api.server.context import Context
 from p2p.api.server.relay import DIRECT
@@ -38,7 +38,6 @@ MAX_ASKED = 3
 REMEMBERED = 2 * EventBus.TAIL  # events kept for deduplication; more than any replay
 OVERLAP_MS = 1_000
 CATCH_UP_MS = 60_000  # the leader's own events carry its clock's time, and reach other copies later
-LOST = "LOST"
 _COPY_EVENTS = ("WORK_", "VOTER_")  # seen only by nodes with a copy, like the leader's own events
 
 

@@ -237,6 +237,26 @@ async def test_async_client(node: NodeProcess) -> None:
     assert await (await client.job(job.id)) == 4
 
 
+@pytest.mark.parametrize("others", [0, 150, 5_000])
+def test_events_of_any_number_of_jobs_are_followed(node: NodeProcess, client: Client, others: int) -> None:
+    watched, ignored = (client.submit(["false"], max_attempts=1) for _ in range(2))
+    stream = client.events([*(f"{n:022}" for n in range(others)), watched])
+    heard: concurrent.futures.Future[dict[str, Any]] = concurrent.futures.Future()
+
+    def listen() -> None:
+        try:
+            heard.set_result(next(stream))
+        except Exception as error:
+            heard.set_exception(error)
+
+    threading.Thread(target=listen, daemon=True).start()
+    while not heard.done():  # there is no other way to know that the stream has connected
+        for job in (ignored, watched):
+            node.request("POST", f"/jobs/{job.id}/retry")
+        concurrent.futures.wait([heard], 0.1)
+    assert heard.result()["job"] == watched.id
+
+
 def test_events_are_filtered_by_group(client: Client) -> None:
     heard: list[dict[str, Any]] = []
     begun = threading.Event()

@@ -37,6 +37,22 @@ def test_events_resume_by_time_on_a_node_with_other_numbers() -> None:
     assert [request.path for request in b.requests] == ["/events?after=0", "/events?after=8"]
 
 
+@pytest.mark.parametrize("others", [[f"{n:022}" for n in range(50_000)], ["€" * 999]])
+def test_events_of_more_jobs_than_a_request_can_name_are_filtered_by_the_client(others: list[str]) -> None:
+    lost, of_node = b'event: LOST\ndata: {"events": 7}\n\n', b'event: NODE_JOINED\ndata: {"at": 1}\n\n'
+    new = of_node + events(1, ("ab", 1), ("a", 2), ("b.1", 3), ("b.2", 4), ("c.5", 5)) + lost
+    with scripted(HEAD + REPLAYED, HEAD + new) as node:
+        found = islice(Client(node.url).events(iter([*others, "a", "b.2", "c"]), group="g"), 4)
+        assert [event.get("job", event["event"]) for event in found] == ["a", "b.2", "c.5", "LOST"]
+    assert node.requests[0].path == "/events?group=g&after=0"
+
+
+def test_events_of_a_few_jobs_are_filtered_by_the_node() -> None:
+    with scripted(HEAD + REPLAYED, HEAD + events(1, ("b", 1))) as node:
+        assert next(Client(node.url).events(["a", "b"]))["job"] == "b"
+    assert node.requests[0].path == "/events?jobs=a%2Cb&after=0"
+
+
 def test_p2pctl_follows_events_through_another_node() -> None:
     other = HEAD + events(5, ("a", 2), ("b", 3)) + REPLAYED
     with scripted(HEAD + events(900, ("a", 2)) + REPLAYED, CRASH) as a, scripted(other, reply(401, detail="stop")) as b:
