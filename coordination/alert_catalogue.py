@@ -194,6 +194,9 @@ ARCHIVE_DIFFERS = AlertType("archive_differs", "archive_setting", UNRANKED, WARN
     "Use the same `archive.url` on all nodes.")
 GPU_UNHEALTHY = AlertType("gpu_unhealthy_UUID", "gpu", UNRANKED, WARNING, None,
     "A GPU is faulty and is not offered to jobs.", "Reset or replace the GPU, then restart the node.")
+GPU_CUDA = AlertType("gpu_cuda", "gpu", UNRANKED, WARNING, None,
+    "CUDA fails on the node, but may work with the libraries of a job's image. The GPUs are still offered.",
+    "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md#nvml-does-not-respond).")
 GPU_EXCESS = AlertType("gpu_memory_JOB.ATTEMPT", "gpu", UNRANKED, WARNING, None,
     "A job uses more GPU memory than it was granted.", "Request more, or set `work.gpu_memory_policy` to `kill`.")
 GPU_LEFTOVERS = AlertType("gpu_leftovers", "gpu", UNRANKED, WARNING, None,

@@ -9,6 +9,7 @@ doctor`` all decide by its code. None of them searches the message, so it can be
 - `pending` has the codes for a job that has not started, and `readiness` those for a node that accepts no work.
 - `checks` has the checks that both a node's alerts and the doctor run. Each of the two collects its own facts, because
   the doctor must also work when the cluster has no leader.
+- `cuda_errors` has the remedies for CUDA's errors.
 - `diagnosis` puts a code into a response, as an optional field beside the message, and `received` reads it in a client.
 
 The code of an alert is its name. A check that raises an alert builds its result with `alert_finding`, and `as_alerts`

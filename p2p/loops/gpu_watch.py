@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Literal
 
 from coordination.alert_catalogue import (
+    GPU_CUDA,
     GPU_ERROR,
     GPU_EXCESS,
     GPU_LEFTOVERS,
@@ -69,7 +70,7 @@ class GpuWatchLoop(Loop):
         self._worker.gpus_sampled()
         found = excesses(self._worker.allocations.gpu_grants(), reading)
         left = self._leftovers(reading)
-        breaches = as_alerts(_unhealthy(reading) + _excessive(found) + _left(left))
+        breaches = as_alerts(_unhealthy(reading) + _cuda_warning(reading) + _excessive(found) + _left(left))
         self._alerts.reconcile(GPU_ERROR.source, breaches, self._now_ms())
         await self._release_jobs(reading)
         await self._apply_policy(found)
@@ -134,6 +135,13 @@ def _unhealthy(reading: NodeGpuReading) -> list[Finding]:
         for gpu in reading.gpus
         if not gpu.healthy
     ]
+
+
+def _cuda_warning(reading: NodeGpuReading) -> list[Finding]:
+    if reading.cuda_warning is None or reading.error is not None:
+        return []
+    says = f"this node offers its GPUs, but jobs without their own CUDA libraries may fail: {reading.cuda_warning}"
+    return [alert_finding(GPU_CUDA.name, says)]
 
 
 def _excessive(found: list[Excess]) -> list[Finding]:

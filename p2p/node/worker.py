@@ -45,6 +45,7 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import log_limits
 from p2p.worker.gpu.accounting import identify
+from p2p.worker.gpu.cuda_check import CudaCheck
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import AttemptHook, WorkerHooks
@@ -74,6 +75,7 @@ async def start_gpu_sampler(node: NodeParts) -> None:
         resources.look,
         identify=identify,
         probe=probe if resources.has_driver else None,
+        cuda=CudaCheck() if resources.has_driver else None,
         on_sample=on_sample,
         interval_seconds=interval,
         deadline_seconds=deadline,

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from coordination.findings import cuda_errors
 from coordination.findings.finding import Finding, Level
 from coordination.http.endpoint import JsonObject
 from coordination.wording import plain
@@ -16,29 +17,9 @@ from p2p.cli.doctor.findings import GPUS, problem, see, warning
 CHECK = "cuda"
 SIGALRM = 14  # on the node
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
-_RESET = "read the kernel's messages with `dmesg | grep NVRM`, then drain the node and reboot it"
-_IN_USE = "stop the other program that nvidia-smi shows on this GPU"
-_DEVICES = "check that the job's user can open /dev/nvidia*, and that nvidia-uvm is loaded (nvidia-modprobe -u -c 0)"
-_NOT_FOUND = f"compare `nvidia-smi -L` with `p2pctl nodes gpus`; if they agree, {_DEVICES}"
 _READ_LOGS = "read that job's output with `p2pctl logs`"
 _MEMBERS = "members' jobs are affected"
 _FIX_BY_STATE = {"unhealthy": see(GPUS, "An unhealthy GPU"), "unknown": "run `p2pctl cluster doctor`"}
-ERRORS = {  # by CUresult: its name in cuda.h, and the remedy
-    2: ("OUT_OF_MEMORY", _IN_USE),
-    3: ("NOT_INITIALIZED", _DEVICES),
-    34: ("STUB_LIBRARY", "remove the CUDA toolkit's stubs folder from the node's LD_LIBRARY_PATH"),
-    46: ("DEVICE_UNAVAILABLE", f"{_IN_USE}, or allow several with `nvidia-smi -c DEFAULT`"),
-    100: ("NO_DEVICE", _NOT_FOUND),
-    101: ("INVALID_DEVICE", _NOT_FOUND),
-    102: ("DEVICE_NOT_LICENSED", "check the licence of the virtual GPU with `nvidia-smi -q`"),
-    214: ("ECC_UNCORRECTABLE", f"reset the GPU; see {see(GPUS, 'An unhealthy GPU')}"),
-    304: ("OPERATING_SYSTEM", _DEVICES),
-    802: ("SYSTEM_NOT_READY", "start nvidia-fabricmanager, in the same version as the driver"),
-    803: ("SYSTEM_DRIVER_MISMATCH", "reboot after a driver upgrade, and remove any cuda/compat from LD_LIBRARY_PATH"),
-    804: ("COMPAT_NOT_SUPPORTED_ON_DEVICE", "remove the package cuda-compat, or reboot after a driver upgrade"),
-    805: ("MPS_CONNECTION_FAILED", "start nvidia-cuda-mps-control, or unset the node's CUDA_MPS_PIPE_DIRECTORY"),
-    999: ("UNKNOWN", f"reload nvidia-uvm, which a suspend can break; otherwise {_RESET}"),
-}
 
 
 class GpuProbe(NamedTuple):
@@ -152,13 +133,12 @@ def _fault(uuid: str, report: CudaReport) -> tuple[str, str] | None:
         return f"CUDA cannot be loaded: {report['unloadable']}", fix
     if (number := report.get("signal")) is not None:
         what = f"did not respond within {PROBE_SECONDS} s" if number == SIGALRM else f"crashed with signal {number}"
-        return f"CUDA {what}", _RESET
+        return f"CUDA {what}", cuda_errors.REBOOT
     seen, variable, own = report.get("seen"), report["variable"], _UUID.search(uuid.lower())
     if seen is not None and (len(seen) != 1 or (own and seen != [own[0]])):
         fix = "submit jobs with --cuda-devices uuid" if variable.isdecimal() else "drain the node"
         says = f"with CUDA_VISIBLE_DEVICES={variable}, CUDA sees {', '.join(seen) or 'no GPU'} instead"
         return says, f"{fix}, and report this as a bug with the output of `python -m p2p.worker.nvml` on that host"
     if (code := report.get("code")) is not None:
-        name, fix = ERRORS.get(code, ("", f"look up that CUresult in NVIDIA's driver API; {_RESET}"))
-        return f"{report['failed']} failed with error {code}" + f" (CUDA_ERROR_{name})" * bool(name), fix
+        return cuda_errors.explain(report["failed"], code)
     return None

@@ -46,7 +46,7 @@ class GpuFaults:
         if self.sampler is None or not job.gpus:
             return None
         fault = (reading := self.sampler.reading).fault_of(job.gpus)
-        return fault.message if fault is not None and fault.is_fatal else reading.unusable
+        return fault.message if fault is not None and fault.is_fatal else reading.why_unusable(job.gpus)
 
     async def trusted(self, jobs: Collection[LocalJob]) -> set[Key]:
         """The attempts whose GPUs worked while they wrote the files that were read before this call."""
@@ -118,8 +118,8 @@ def trusted_until(job: LocalJob, report: AttemptReport) -> float:
 
 def _fault_of(job: LocalJob, report: AttemptReport, reading: NodeGpuReading) -> Fault | None:
     fault = reading.fault_of(job.gpus)
-    if fault is None and reading.unusable is not None and _crashed_early(report):
-        return Fault(job.gpus, reading.unusable, healthy_at=math.inf, is_fatal=False)
+    if fault is None and _crashed_early(report) and (why := reading.why_unusable(job.gpus)):
+        return Fault(job.gpus, why, healthy_at=math.inf, is_fatal=False)
     return fault
 
 

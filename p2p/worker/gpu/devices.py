@@ -70,10 +70,12 @@ class GpuReading:
     limit_watts: float | None = None
     uncorrected: int | None = None
     remap_failed: bool = False
+    recovery: int = 0  # the nvmlDeviceGpuRecoveryAction_t that the driver asks for; 0: none
     xids: tuple[int, ...] = ()
     holders: tuple[GpuMemoryHolder, ...] = ()
     fault: str | None = None  # why it cannot be used, as NVML reports it now
     fault_code: int = 0  # the nvmlReturn_t of `fault`
+    cuda_error: str | None = None  # why new processes cannot open it
     why: str | None = None  # why it is not offered; None: it is healthy
     index: int | None = None  # its number on this machine, in the order of PCI addresses; a MIG instance has none
     shifted: bool = False  # CUDA may number it differently: an earlier GPU is lost, inaccessible or in MIG mode
@@ -126,6 +128,7 @@ class NodeGpuReading:
     undivided: tuple[str, ...] = ()  # uuids of GPUs in MIG mode without instances, which are unusable
     faults: tuple[Fault, ...] = ()  # fatal or recent
     unusable: str | None = None  # why new processes cannot use the GPUs, although running ones can
+    cuda_warning: str | None = None  # why CUDA fails for the node, although it may work for a job
     slots: tuple[Slot, ...] = ()  # all GPUs of the machine, by index
     left_out: str | None = None  # how the node's CUDA_VISIBLE_DEVICES has narrowed `gpus`; it follows the node's name
 
@@ -145,6 +148,11 @@ class NodeGpuReading:
             if uuid in fault.uuids or (fault.uuids[0].startswith(UNIDENTIFIED) and self.by_uuid(uuid) is None)
         )
         return max(found, key=lambda fault: (fault.is_fatal, -fault.healthy_at), default=None)
+
+    def why_unusable(self, uuids: tuple[str, ...]) -> str | None:
+        """Why a new process cannot use these GPUs, although running ones can."""
+        errors = (gpu.cuda_error for gpu in self.gpus if gpu.cuda_error and gpu.uuid in uuids)
+        return self.unusable or next(errors, None)
 
     def all_unhealthy(self, why: str) -> NodeGpuReading:
         return replace(self, error=why, gpus=tuple(replace(gpu, why=gpu.why or why) for gpu in self.gpus))

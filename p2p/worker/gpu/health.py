@@ -34,6 +34,18 @@ FATAL_XIDS: Mapping[int, str] = {
     156: "a part of it was retired",
     158: "a fatal timeout",
 }
+# What the driver asks for, by nvmlDeviceGpuRecoveryAction_t. It keeps asking until that is done, so a restarted node
+# sees it too. This covers errors that are harmless in many of their variants, such as the Xids 144 to 150.
+RECOVERY_ACTIONS: Mapping[int, str] = {
+    1: "a reset",
+    2: "a reboot",
+    3: "an end of all peer-to-peer traffic",
+    4: "a reset after the running jobs",
+    6: "a reset of the PCIe bus",
+    7: "a reboot of the whole system",
+}
+NO_RECOVERY = (0, 5)  # none, or only that of the IMEX domain, which shares memory between machines
+FATAL_RECOVERY = (1, 6)  # a reboot is not fatal, because the driver asks for it on all GPUs if one has failed
 CONTAINED = 94  # a memory error that affects only the program that hit it
 GONE = "NVML does not list it any more: lost off the bus"
 DOUBLE_BIT, CONTEXT_TIMEOUT = 48, 109  # Xids that may affect only one program
@@ -92,6 +104,8 @@ class GpuHealthTracker:
             return gpu.fault
         if gpu.uuid in self._xids:
             return _in_words(self._xids[gpu.uuid][0])
+        if gpu.recovery not in NO_RECOVERY:
+            return f"the driver asks for {RECOVERY_ACTIONS.get(gpu.recovery, f'recovery action {gpu.recovery}')}"
         if gpu.remap_failed:
             return "a broken memory row could not be remapped"
         if errors:
@@ -144,6 +158,8 @@ class GpuHealthTracker:
     def _seconds_to_confirm(self, gpu: GpuReading, trouble: _Trouble, *, any_responds: bool) -> float:
         """If no GPU responds, the cause may be the driver or a container, and running programs often continue."""
         if gpu.fault_code in (GPU_IS_LOST, RESET_REQUIRED) or (gpu.fault == GONE and any_responds):
+            return CONFIRM_SECONDS
+        if gpu.recovery in FATAL_RECOVERY:
             return CONFIRM_SECONDS
         if gpu.fault_code == UNKNOWN_ERROR and any_responds:
             return CONFIRM_UNKNOWN_SECONDS

@@ -38,7 +38,8 @@ class NvmlError(Exception):
 
 class Nvml(Protocol):
     """`call` calls the NVML function of that name. It returns plain values (numbers, texts, dicts of fields, lists) and
-    handles, and raises NvmlError."""
+    handles, and raises NvmlError. ``nvmlDeviceGetFieldValues`` takes one field of type unsigned int, and returns its
+    value."""
 
     def open(self) -> None:
         """Raises NvmlAbsent where there is no driver."""
@@ -84,7 +85,7 @@ class Library:
         assert self._nvml is not None, "open it first"
         if name == "nvmlDeviceGetMemoryInfo_v2":
             name, arguments = "nvmlDeviceGetMemoryInfo", (*arguments, self._nvml.nvmlMemory_v2)
-        function = getattr(self._nvml, name, None)
+        function = self._field if name == "nvmlDeviceGetFieldValues" else getattr(self._nvml, name, None)
         if function is None:
             raise NvmlError(FUNCTION_NOT_FOUND, f"this pynvml has no {name}")
         try:
@@ -93,6 +94,13 @@ class Library:
             raise NvmlError(error.value, str(error)) from None
         except self._nvml.NVMLLibraryMismatchError as error:  # the driver is older than this function
             raise NvmlError(FUNCTION_NOT_FOUND, str(error)) from None
+
+    def _field(self, handle: Any, number: int) -> int:
+        assert self._nvml is not None, "open it first"
+        (field,) = self._nvml.nvmlDeviceGetFieldValues(handle, [number])
+        if field.nvmlReturn:  # the call itself succeeds for a field that the driver does not know
+            raise self._nvml.NVMLError(field.nvmlReturn)
+        return int(field.value.uiVal)
 
     def numa_node(self, bus: str) -> int:
         domain, _, rest = bus.partition(":")  # NVML writes the domain with eight digits, the kernel with four

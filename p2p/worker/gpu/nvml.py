@@ -18,6 +18,7 @@ MIB = 1 << 20
 IS_WSL = "microsoft" in platform.release().lower()  # Windows then uses GPU memory that no process accounts for
 MAX_LINKS = 18  # NVML_NVLINK_MAX_LINKS
 SWITCH = 2  # NVML_NVLINK_DEVICE_TYPE_SWITCH; all GPUs with links to a switch are peers
+RECOVERY_ACTION = 230  # NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, from driver 565 on
 SEES_SEVERAL_MIG = 570  # the first driver under which a process sees several MIG instances
 PART_OF_INSTANCE = re.compile(r"\bMIG \d+c\.")
 
@@ -180,6 +181,7 @@ class NvmlReader:
             # 1: uncorrected errors; 0: since the last reset
             "uncorrected": self._optional("nvmlDeviceGetTotalEccErrors", handle, 1, 0),
             "remap_failed": bool(remapped and remapped[3]),
+            "recovery": self._optional("nvmlDeviceGetFieldValues", handle, RECOVERY_ACTION) or 0,
             "watts": self._watts("nvmlDeviceGetPowerUsage", handle),
             "limit_watts": self._watts("nvmlDeviceGetEnforcedPowerLimit", handle),
         }

@@ -44,6 +44,7 @@ for ordinal in range(count.value):
     call("cuDeviceGetUuid_v2" if hasattr(cuda, "cuDeviceGetUuid_v2") else "cuDeviceGetUuid", name, device)
     print(uuid.UUID(bytes=name.raw))
 """
+INIT_PROGRAM = 'import ctypes; print(ctypes.CDLL("libcuda.so.1").cuInit(0))'
 MPS_FOLDER = "CUDA_MPS_PIPE_DIRECTORY"
 REMEDY = "Reboot the machine if its driver was upgraded, or restart the node's container if it has lost its devices"
 
@@ -67,13 +68,23 @@ def probe() -> str | None:
 
 def seen_by_cuda() -> list[str]:
     """The UUIDs, without prefixes, of the GPUs that CUDA shows to this node. Raises NoVerdict. Blocks."""
-    return _ask_cuda(CUDA_SECONDS)
+    return _ask_cuda(CUDA_PROGRAM, CUDA_SECONDS)
+
+
+def init_cuda(seconds: float, **variables: str) -> int:
+    """The result of cuInit in a new process. It creates no context, so it also works on a busy GPU in exclusive mode.
+    It bypasses MPS, whose server would keep the GPUs. Raises NoVerdict. Blocks."""
+    match _ask_cuda(INIT_PROGRAM, seconds, **variables, **{MPS_FOLDER: "/nonexistent"}):
+        case [*_, code] if code.isdecimal():
+            return int(code)
+    raise NoVerdict("it printed no result")
 
 
 def create_devices() -> None:
     """The first CUDA program after a boot loads ``nvidia-uvm`` and creates its devices, through the setuid
-    ``nvidia-modprobe``. This one bypasses MPS, whose server would keep the GPUs. Raises NoVerdict. Blocks."""
-    _ask_cuda(DEADLINE_SECONDS, **{MPS_FOLDER: "/nonexistent"})
+    ``nvidia-modprobe``. Raises NoVerdict. Blocks."""
+    if code := init_cuda(DEADLINE_SECONDS):
+        raise NoVerdict(f"cuInit returned {code}")
 
 
 def has_mps() -> bool:
@@ -81,8 +92,8 @@ def has_mps() -> bool:
     return os.path.exists(f"{os.environ.get(MPS_FOLDER, '/tmp/nvidia-mps')}/control")  # noqa: S108, PTH110 - EACCES
 
 
-def _ask_cuda(seconds: float, **variables: str) -> list[str]:
-    done = _run(CUDA_PROGRAM, seconds, **variables)
+def _ask_cuda(program: str, seconds: float, **variables: str) -> list[str]:
+    done = _run(program, seconds, **variables)
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise NoVerdict(last[:MOST_CHARS] or f"exit code {done.returncode}")

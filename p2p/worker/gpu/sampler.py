@@ -1,7 +1,7 @@
 """Reads the GPUs every few seconds on a dedicated thread, so that a hung driver blocks nothing else.
 
 If a reading misses its deadline, every GPU counts as unhealthy until NVML responds again. So does every GPU while the
-`probe` fails, which runs on a second thread.
+`probe` fails, which runs on a second thread, and each GPU that fails the `cuda_check` after it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 
+from p2p.worker.gpu.cuda_check import CudaCheck
 from p2p.worker.gpu.devices import GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.probe import NoVerdict
@@ -74,6 +75,7 @@ class GpuSampler:
         *,
         identify: Callable[[int], ProcessInfo | None] = lambda _pid: None,
         probe: Callable[[], str | None] | None = None,
+        cuda: CudaCheck | None = None,
         on_sample: Callable[[], None] = lambda: None,
         interval_seconds: float = 5.0,
         deadline_seconds: float = 10.0,
@@ -86,6 +88,7 @@ class GpuSampler:
         self._reading_since: float | None = None  # when the reading in progress started
         self.read_at = -math.inf  # when the last reading started, finished or not
         self._unusable: str | None = None  # the verdict of the last probe
+        self._cuda = cuda
         self._health = GpuHealthTracker()
         self._sampler, self._prober = _Repeater("gpu-sampler", self._sample), _Repeater("gpu-probe", self._run_probe)
         self._on_sample = on_sample
@@ -96,11 +99,14 @@ class GpuSampler:
         return f"NVML has not responded for over {self._deadline:g} s"
 
     def start(self) -> None:
-        """Starts the thread, and waits for the first reading or its deadline."""
-        first = self._sampler.request()
+        """Starts the thread, and waits for the first reading and probe, so that no job gets a GPU that fails them. It
+        waits no longer than the deadline."""
+        first, probed, until = self._sampler.request(), self._prober.request(), self._clock() + self._deadline
         self._sampler.thread.start()
         with suppress(TimeoutError):
             first.result(self._deadline)
+            if self._prober.thread.is_alive():
+                probed.result(until - self._clock())
 
     def stop(self) -> bool:
         """Stops the threads, and returns False if a reading hangs. Blocks briefly."""
@@ -118,6 +124,8 @@ class GpuSampler:
     def reading(self) -> NodeGpuReading:
         """The newest reading; none of its GPUs counts as healthy while the next one hangs."""
         newest, unusable = self._newest, self._unusable
+        if self._cuda is not None:
+            newest = self._cuda.applied_to(newest)
         if unusable is not None:
             newest = replace(newest, unusable=unusable).all_unhealthy(unusable)
         return newest.all_unhealthy(self.late) if self._is_late() else newest
@@ -126,6 +134,8 @@ class GpuSampler:
         """Waits for a reading, and optionally a probe, that starts after this call. After the deadline it returns the
         newest reading anyway."""
         if not self._is_late():
+            if probe and self._cuda is not None:
+                self._cuda.request()
             asked = [self._sampler, self._prober] if probe and self._prober.thread.is_alive() else [self._sampler]
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._deadline):
@@ -142,6 +152,7 @@ class GpuSampler:
             checked = self._health.judge(self._read(), self.read_at)
             newest = replace(checked, gpus=tuple(self._with_owners(gpu) for gpu in checked.gpus))
             if newest.gpus and self._probe is not None and self._prober.thread.ident is None:
+                self._newest = newest  # the probe needs its GPUs
                 self._prober.thread.start()
         except Exception as error:  # the thread must survive any error
             log.exception("reading the GPUs failed")
@@ -163,4 +174,6 @@ class GpuSampler:
                 self.poke()
         except NoVerdict as error:
             log.warning("cannot check whether new processes can use the GPUs: %s", error)
+        if self._unusable is None and self._cuda is not None and self._cuda.run_if_due(self._newest):
+            self.poke()
         return self._interval * READINGS_PER_PROBE

@@ -10,7 +10,6 @@ import pytest
 from p2p.cli.doctor import gpu_jobs
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, NodeProcess, wait_until
-from tests.support.platforms.fake_cuda import FakeCuda
 from tests.support.platforms.fake_driver import H100, FakeDriver
 from tests.support.platforms.programs import lack
 
@@ -20,8 +19,8 @@ TOKEN = "a-token-that-only-the-tests-may-have"
 def test_admin_sees_a_fault_that_only_confined_jobs_have(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gpu_jobs, "START_SECONDS", NEVER)
     driver, device = FakeDriver(tmp_path / "driver", [H100]), tmp_path / "nvidia-uvm"
-    (driver.folder / "cuda-state").symlink_to(tmp_path / "closed")
-    FakeCuda(driver.folder).show(driver.uuids)
+    closed = driver.cuda.state.rename(tmp_path / "closed")
+    driver.cuda.state.symlink_to(closed)
     node = NodeProcess(tmp_path / "node", ["--no-populate", "--host", "127.0.0.1"])
     node.environment |= driver.env | {"FAKE_CUDA_DEVICE": str(device), "RINGRIFT_CLUSTER_AUTH_TOKEN": TOKEN}
 
@@ -33,5 +32,5 @@ def test_admin_sees_a_fault_that_only_confined_jobs_have(tmp_path: Path, monkeyp
             lack(obstacle)
         (finding,) = run("doctor", "--gpus")["findings"]
         assert "members' jobs are affected, because in a confined job cuInit failed" in finding["says"]
-        assert len(device.read_text().split()) == 3  # the node's own call, and those of two unconfined jobs
+        assert len(device.read_text().split()) == 4  # the node's check, its call for members, and two unconfined jobs
         assert "FAKE_CUDA_DEVICE" in run("confinement")["withheld_variables"]["nodes"]["n1"]

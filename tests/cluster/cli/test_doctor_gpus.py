@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from coordination.findings import cuda_errors
 from p2p.cli.client import CliClient
-from p2p.cli.doctor import gpu_jobs, judge_gpus
+from p2p.cli.doctor import gpu_jobs
 from tests.support import cli
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, NodeProcess, wait_until
@@ -30,7 +31,7 @@ class Host(NodeProcess):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder, ["--no-populate"], {"work": {"gpu_sample_seconds": 0.1}})
         self.driver = FakeDriver(folder / "driver", [H100] * 4 + [replace(A100, mig=("3g.20gb",))])
-        self.cuda, self.gpus = FakeCuda(self.driver.folder), [*self.driver.uuids[:4], self.driver.uuids[5]]
+        self.cuda, self.gpus = self.driver.cuda, [*self.driver.uuids[:4], self.driver.uuids[5]]
         self.environment |= self.driver.env
 
     def states(self) -> list[str]:
@@ -100,7 +101,7 @@ def test_wrong_gpu_and_cuda_error_are_problems_with_a_remedy(host: Host) -> None
     ],
 )
 def test_failure_to_initialize_cuda_is_explained(host: Host, init: int, words: str) -> None:
-    host.cuda.show(host.gpus, init)
+    host.cuda.show(host.gpus, init_in_jobs=init)
     code, found = host.check()
     assert (code, [words in row["says"] + row["fix"] for row in found.values()]) == (1, [True] * 5)
 
@@ -117,7 +118,7 @@ def test_cordoned_node_is_reported_as_not_checked(host: Host, monkeypatch: pytes
 
 
 def test_terminated_check_leaves_no_jobs(host: Host) -> None:
-    host.cuda.show(host.gpus, -signal.SIGSTOP)
+    host.cuda.show(host.gpus, init_in_jobs=-signal.SIGSTOP)
     with cli.begin("cluster", "doctor", "--gpus", via=host) as doctor:
         wait_until(host.unfinished)
         doctor.terminate()
@@ -143,4 +144,4 @@ def test_signatures_and_error_codes_match_nvidias_header(tmp_path: Path) -> None
     exported = subprocess.check_output(["nm", "-D", FakeCuda(tmp_path, header.parent).library], text=True)
     assert " T cuMemAlloc_v2" in exported and " T cuDeviceGetUuid_v2" in exported
     names = {int(code): name for name, code in re.findall(r"CUDA_ERROR_(\w+) += (\d+)", header.read_text())}
-    assert {code: name for code, (name, _) in judge_gpus.ERRORS.items()}.items() <= names.items()
+    assert {code: error.name for code, error in cuda_errors.ERRORS.items()}.items() <= names.items()

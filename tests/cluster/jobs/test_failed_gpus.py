@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import contextmanager
 
 import pytest
 
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.platforms.fake_driver import H100, FakeDriver
+from tests.support.platforms.fake_driver import H100, RESET, FakeDriver
 
 # The first attempt saves and waits. It saves garbage on SIGTERM, and before it runs `next`. A retry prints its state.
 TRAINER = """
@@ -20,11 +21,12 @@ until [ -s "$P2P_JOB_DIR/next" ]; do sleep 0.05; done
 spoil
 . "$P2P_JOB_DIR/next"
 """
+OPENS_CUDA = (sys.executable, "-c", "import ctypes; raise SystemExit(ctypes.CDLL('libcuda.so.1').cuInit(0) != 0)")
 
 
 @contextmanager
 def gpu_node(folder, gpus, sample_seconds):
-    driver = FakeDriver(folder / "driver", [H100] * gpus)
+    driver = FakeDriver(folder / "driver", [H100] * gpus, version="580.65.06")
     settings = {"work": {"gpu_sample_seconds": sample_seconds}, "alerts": {"calm_seconds": 0}}
     node = NodeProcess(folder, ["--no-populate"], settings)
     node.environment |= driver.env
@@ -131,3 +133,44 @@ def test_job_that_fails_early_after_a_driver_upgrade_is_not_blamed(slow):
     assert record["error"].startswith("new processes cannot open the NVIDIA driver (")
     node.request("POST", f"/jobs/{job}/cancel")
     driver.repair()
+
+
+def reasons(node):
+    return [gpu["why"] for gpu in node.request("GET", "/gpus")[1]["gpus"]]
+
+
+def test_gpu_that_needs_a_reset_loses_its_job_and_is_withheld_after_a_restart(tmp_path):
+    with gpu_node(tmp_path, 2, 0.2) as (node, driver):
+        job, gpu = start_trainer(node)
+        driver.xid(gpu, 149)
+        driver.ask_for(gpu, RESET)
+        check_resumed(node, job, gpu)
+        node.kill()
+        node.start()
+        assert reasons(node) == ["the driver asks for a reset" if uuid == gpu else None for uuid in driver.uuids]
+
+
+def test_gpus_are_withheld_while_fabric_manager_is_down_but_not_for_an_error_of_a_library(tmp_path):
+    with gpu_node(tmp_path, 2, 0.2) as (node, driver):
+        driver.cuda.show(driver.uuids, 802)
+        node.kill()
+        node.start()
+        assert all("start nvidia-fabricmanager" in (why or "") for why in reasons(node))
+        waiting = submit(node, "true")
+        wait_until(lambda: "SYSTEM_NOT_READY" in node.job(waiting).get("why_pending", ""))
+        wait_until(lambda: "ALERT_RAISED alert=gpu_error" in alerts(node))
+        driver.cuda.show(driver.uuids, 803)
+        assert node.wait_for(waiting, "completed")["attempt"] == 1
+        wait_until(lambda: "ALERT_RAISED alert=gpu_cuda" in alerts(node))
+        driver.repair()
+        wait_until(lambda: "ALERT_CLEARED alert=gpu_cuda" in alerts(node))
+
+
+@pytest.mark.campaign("variants")
+def test_job_that_fails_early_because_cuda_cannot_open_its_gpu_is_not_blamed(tmp_path):
+    with gpu_node(tmp_path, 1, 60) as (node, driver):
+        driver.cuda.show(driver.uuids, 802)
+        job = submit(node, *OPENS_CUDA)
+        record = wait_until(lambda: (record := node.job(job))["error"] and record)
+        assert (record["state"], record["reason"]) == ("pending", "retry: gpu_failed")
+        assert "start nvidia-fabricmanager" in record["error"]

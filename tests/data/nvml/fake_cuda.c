@@ -1,8 +1,12 @@
-// The few functions of libcuda that `doctor --gpus` calls. They select GPUs as "CUDA Environment Variables" in the CUDA
-// Programming Guide describes. tests/support/platforms/fake_cuda.py compiles this, and writes the file STATE:
-// the result of cuInit (negative: a signal to die of), and then each GPU's UUID and context error, in PCI order.
+// The few functions of libcuda that a node and `doctor --gpus` call. They select GPUs as "CUDA Environment Variables" in
+// the CUDA Programming Guide describes. tests/support/platforms/fake_cuda.py compiles this, and writes `cuda-state` beside
+// it: the result of cuInit outside and inside jobs (negative: a signal to die of), and then, in PCI order, each GPU's UUID,
+// its context error, and the error of cuInit if it is visible.
 // The file $FAKE_CUDA_DEVICE stands for /dev/nvidia-uvm: cuInit creates it, and appends a line.
 
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <limits.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -20,7 +24,7 @@ typedef unsigned long long CUdeviceptr;
 enum { SUCCESS = 0, INVALID_VALUE = 1, NOT_INITIALIZED = 3, NO_DEVICE = 100, INVALID_DEVICE = 101, NO_CONTEXT = 201 };
 enum { UNKNOWN = 999, MOST = 64 };
 
-static struct Gpu { char uuid[64]; int error; } all[MOST], *visible[MOST];
+static struct Gpu { char uuid[64]; int error, init_error; } all[MOST], *visible[MOST];
 static int total, whole, count;  // MIG instances follow the whole GPUs, and have no index
 static CUcontext current;
 
@@ -41,12 +45,23 @@ static struct Gpu *named(const char *name) {
     return found;
 }
 
+static FILE *open_state(void) {
+    char path[PATH_MAX];
+    Dl_info library;
+    dladdr(&total, &library);
+    snprintf(path, sizeof path, "%.*s/cuda-state", (int)(strrchr(library.dli_fname, '/') - library.dli_fname), library.dli_fname);
+    return fopen(path, "r");
+}
+
 CUresult cuInit(unsigned int flags) {
-    int result;
-    FILE *file = fopen(STATE, "r");
-    if (flags || !file || fscanf(file, "%d", &result) != 1) return INVALID_VALUE;
-    for (; fscanf(file, "%63s %d", all[total].uuid, &all[total].error) == 2; total++) whole += all[total].uuid[0] == 'G';
+    int result, in_jobs;
+    FILE *file = open_state();
+    if (flags || !file || fscanf(file, "%d %d", &result, &in_jobs) != 2) return INVALID_VALUE;
+    total = whole = count = 0;
+    for (struct Gpu *gpu = all; total < MOST && fscanf(file, "%63s %d %d", gpu->uuid, &gpu->error, &gpu->init_error) == 3; gpu++, total++)
+        whole += gpu->uuid[0] == 'G';
     fclose(file);
+    if (!result && getenv("P2P_JOB_ID")) result = in_jobs;
     if (result < 0) raise(-result);
     if (result) return result;
     const char *device = getenv("FAKE_CUDA_DEVICE");
@@ -60,6 +75,8 @@ CUresult cuInit(unsigned int flags) {
     // The entries after an invalid one are ignored.
     for (char *name = list ? strtok(strdup(list), ",") : NULL; name && named(name); name = strtok(NULL, ","))
         visible[count++] = named(name);
+    for (int n = 0; n < count; n++)
+        if (visible[n]->init_error) return visible[n]->init_error;
     return count ? SUCCESS : NO_DEVICE;
 }
 

@@ -26,7 +26,7 @@
 /* -- the state ------------------------------------------------------------------------------------------------------ */
 
 /* A GPU, or a MIG instance of the GPU `parent`. The GPUs come first, so a GPU's place is its index. */
-struct device { char uuid[96], name[96]; int parent, memory_mb, reserved_mb, major, minor, watts, nvlink, error, ecc; };
+struct device { char uuid[96], name[96]; int parent, memory_mb, reserved_mb, major, minor, watts, nvlink, error, ecc, action; };
 struct process { char device[96], kind[16]; unsigned pid; int memory_mb, utilization, watts; };
 struct nvmlEventSet_st { uint64_t devices; int next; };
 
@@ -55,8 +55,8 @@ static int read_state(void) {
         struct device *d = &now.device[now.devices];
         sscanf(line, "driver %31s %d %d %d", now.version, &now.cuda, &now.init_error, &now.hangs);
         if (now.xids < MAX_XIDS) now.xids += sscanf(line, "xid %d %d", &now.xid[now.xids].gpu, &now.xid[now.xids].number) == 2;
-        if (now.devices < MAX_DEVICES && sscanf(line, "device %95s %d %d %d %d.%d %d %d %d %d %95[^\n]", d->uuid, &d->parent,
-                &d->memory_mb, &d->reserved_mb, &d->major, &d->minor, &d->watts, &d->nvlink, &d->error, &d->ecc, d->name) == 11) {
+        if (now.devices < MAX_DEVICES && sscanf(line, "device %95s %d %d %d %d.%d %d %d %d %d %d %95[^\n]", d->uuid, &d->parent,
+                &d->memory_mb, &d->reserved_mb, &d->major, &d->minor, &d->watts, &d->nvlink, &d->error, &d->ecc, &d->action, d->name) == 12) {
             now.devices++;
             now.gpus += d->parent < 0;
         }
@@ -302,6 +302,19 @@ nvmlReturn_t nvmlDeviceGetTotalEccErrors(nvmlDevice_t device, nvmlMemoryErrorTyp
 nvmlReturn_t nvmlDeviceGetRemappedRows(nvmlDevice_t device, unsigned *corrected, unsigned *uncorrected, unsigned *pending, unsigned *failed) {
     GPU;
     *corrected = *uncorrected = *pending = *failed = 0;
+    return NVML_SUCCESS;
+}
+
+/* The call succeeds even if a field does not. Such a field's value is undefined. */
+nvmlReturn_t nvmlDeviceGetFieldValues(nvmlDevice_t device, int count, nvmlFieldValue_t *values) {
+    GPU;
+    for (nvmlFieldValue_t *field = values; field < values + count; field++) {
+        int is_known = field->fieldId == NVML_FI_DEV_GET_GPU_RECOVERY_ACTION && atoi(now.version) >= 565;
+        field->nvmlReturn = is_known ? NVML_SUCCESS : NVML_ERROR_INVALID_ARGUMENT;
+        field->valueType = NVML_VALUE_TYPE_UNSIGNED_INT;
+        field->value.ullVal = ~0ull;
+        if (is_known) field->value.uiVal = d->action;
+    }
     return NVML_SUCCESS;
 }
 

@@ -1,6 +1,6 @@
 """A simulated NVIDIA driver, which nodes read through the real pynvml, and whose state a test changes while they run.
 
-The library is tests/data/nvml/fake_nvml.c. CUDA is not simulated: a program "uses" a GPU by running under ``use-gpu``.
+The library is tests/data/nvml/fake_nvml.c. `FakeCuda` computes nothing: a program "uses" a GPU under ``use-gpu``.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.platforms.fake_cuda import SOURCES, FakeCuda
 from tests.support.platforms.programs import needs
-from tests.support.repository import ROOT
 
-SOURCES = ROOT / "tests/data/nvml"
 LIBRARY = "libnvidia-ml.so.1"
 DRIVER_NOT_LOADED, GPU_IS_LOST, VERSION_MISMATCH, UNKNOWN_ERROR = 9, 15, 18, 999  # nvmlReturn_t
+RESET, REBOOT, DRAIN_P2P, DRAIN_AND_RESET, RECOVER_IMEX = range(1, 6)  # nvmlDeviceGpuRecoveryAction_t
 INVISIBLE_PIDS = 2_000_000_000
 # nvidia-smi's letters. NVML lists no process of the last kind, as in some containers, but the GPU's figures include it.
 KINDS = {"compute": "C", "graphics": "G", "compute+graphics": "C+G", "mps": "M", "unlisted": "-"}
@@ -79,6 +79,7 @@ class FakeDriver:
         shutil.copy(SOURCES / "use-gpu", folder)
         for name, mode in {".": 0o755, LIBRARY: 0o755, "use-gpu": 0o755, "processes": 0o777}.items():
             (folder / name).chmod(mode)
+        self.cuda = FakeCuda(folder)
         self.repair()
 
     # -- processes ---------------------------------------------------------------------------------------------------
@@ -119,6 +120,11 @@ class FakeDriver:
         self._ecc[self._place(gpu)] += errors
         self._save()
 
+    def ask_for(self, gpu: int | str, action: int) -> None:
+        """Set the GPU's recovery action, and report Xid 154. Drivers before 565 have no such action."""
+        self._actions[self._place(gpu)] = action
+        self.xid(gpu, 154)
+
     def lose(self, gpu: int | str, error: int = GPU_IS_LOST, *, xid: bool = True) -> None:
         """The GPU falls off the bus: it is still counted, Xid 79 is reported, and every call about it fails. Some
         drivers return UNKNOWN_ERROR. Its processes keep running."""
@@ -138,8 +144,9 @@ class FakeDriver:
 
     def repair(self) -> None:
         """Undo all faults. A running node still remembers a fatal Xid."""
-        self._errors, self._ecc = [0] * len(self.cards), [0] * len(self.cards)
+        self._errors, self._ecc, self._actions = ([0] * len(self.cards) for _ in range(3))
         self._init_error, self._hangs = 0, False
+        self.cuda.show(self.uuids)
         self._save()
 
     def reboot(self) -> None:
@@ -156,12 +163,12 @@ class FakeDriver:
     def _save(self) -> None:
         devices = [
             f"-1 {card.memory_mb} {card.reserved_mb} {card.compute_capability} {card.watts} {card.nvlink:d} "
-            f"{error} {ecc} {card.model}"
-            for card, error, ecc in zip(self.cards, self._errors, self._ecc, strict=True)
+            f"{error} {ecc} {action} {card.model}"
+            for card, error, ecc, action in zip(self.cards, self._errors, self._ecc, self._actions, strict=True)
         ]
         for index, profile in self._instances:
             memory_mb = 1024 * int(profile.rpartition(".")[2].removesuffix("gb"))
-            devices.append(f"{index} {memory_mb} 0 0.0 0 0 0 0 {self.cards[index].model} MIG {profile}")
+            devices.append(f"{index} {memory_mb} 0 0.0 0 0 0 0 0 {self.cards[index].model} MIG {profile}")
         lines = [f"driver {self._version} 12040 {self._init_error} {self._hangs:d}"]
         lines += [f"device {name} {device}" for name, device in zip(self.uuids, devices, strict=True)]
         lines += [f"xid {index} {number}" for index, number in self._xids]

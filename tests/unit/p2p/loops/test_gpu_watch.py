@@ -112,6 +112,12 @@ async def test_hung_nvml_raises_one_alert_for_all_gpus(node: GpuNode) -> None:
     assert list(node.standing) == ["gpu_error"]
 
 
+async def test_error_of_a_cuda_library_raises_an_alert(node: GpuNode) -> None:
+    node.reading = NodeGpuReading(gpus=(GPU,), cuda_warning="cuInit failed with error 803")
+    await node.loop.run_once()
+    assert list(node.standing) == ["gpu_cuda"] and "error 803" in node.standing["gpu_cuda"]
+
+
 async def test_loop_reports_nothing_before_the_first_sample(node: GpuNode) -> None:
     node.reading = NodeGpuReading(sampled=False)
     await node.loop.run_once()

@@ -38,8 +38,16 @@ def test_fatal_xid_kills_immediately_and_dates_the_fault_after_the_last_healthy_
 
 @pytest.mark.parametrize(
     "bad",
-    [(failing(G1, 15),), (failing(G1, 16),), (failing(G1, 999), G2), (G2,), (replace(G1, uncorrected=1),)],
-    ids=["lost", "needs a reset", "unknown error", "not listed", "ECC"],
+    [
+        (failing(G1, 15),),
+        (failing(G1, 16),),
+        (failing(G1, 999), G2),
+        (G2,),
+        (replace(G1, uncorrected=1),),
+        (replace(G1, recovery=1),),
+        (replace(G1, recovery=6),),
+    ],
+    ids=["lost", "needs a reset", "unknown error", "not listed", "ECC", "asks for a reset", "asks for a bus reset"],
 )
 def test_other_faults_kill_once_they_are_confirmed(bad):
     assert kills((G1,), bad, bad) == [False, False, True]
@@ -61,6 +69,19 @@ def test_other_faults_kill_once_they_are_confirmed(bad):
 )
 def test_job_that_may_be_healthy_is_not_killed(readings):
     assert not any(kills((G1, G2), *readings))
+
+
+@pytest.mark.parametrize("action", [2, 3, 4, 7, 99], ids=["reboot", "drain P2P", "drain", "system reboot", "unknown"])
+def test_recovery_action_that_jobs_may_outlive_withholds_the_gpu_and_kills_nothing(action):
+    bad = (replace(G1, recovery=action),)
+    assert GpuHealthTracker().judge(NodeGpuReading(gpus=bad)).gpus[0].why.startswith("the driver asks for ")
+    assert not any(kills((G1,), bad, bad, bad))
+
+
+@pytest.mark.parametrize("action", [0, 5], ids=["none", "IMEX domain"])
+def test_nvlink_error_that_needs_no_recovery_of_the_gpu_leaves_it_healthy(action):
+    gpu = replace(G1, xids=(145, 149, 154), recovery=action)
+    assert GpuHealthTracker().judge(NodeGpuReading(gpus=(gpu,))).gpus[0].healthy
 
 
 def test_mig_instance_fails_with_its_gpu_but_not_with_the_memory_of_another_instance():

@@ -14,14 +14,16 @@ from pathlib import Path
 import pytest
 
 from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
+from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import ReplayedLibrary
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
-from tests.support.platforms.fake_driver import A100, DRIVER_NOT_LOADED, H100, UNKNOWN_ERROR, FakeDriver
+from tests.support.platforms.fake_driver import A100, DRIVER_NOT_LOADED, H100, RESET, UNKNOWN_ERROR, FakeDriver
 
 pytestmark = pytest.mark.system
 
+CARDS = [H100, H100, replace(A100, mig=("3g.20gb", "2g.10gb"))]
 READER = """
 import pickle, sys
 from p2p.worker.gpu.health import GpuHealthTracker
@@ -49,7 +51,7 @@ def reader_of(driver: FakeDriver) -> Iterator[Callable[[], NodeGpuReading]]:
 
 @pytest.fixture
 def driver(tmp_path: Path) -> FakeDriver:
-    return FakeDriver(tmp_path / "driver", [H100, H100, replace(A100, mig=("3g.20gb", "2g.10gb"))])
+    return FakeDriver(tmp_path / "driver", CARDS)
 
 
 @pytest.fixture
@@ -105,6 +107,20 @@ def test_xid_and_ecc_errors_are_attributed_to_their_gpu(driver, read):
     ]
 
 
+def test_request_for_a_reset_is_seen_after_a_restart_and_in_every_mig_instance(tmp_path):
+    driver = FakeDriver(tmp_path / "driver", CARDS, version="580.65.06")
+    driver.ask_for(1, RESET)
+    driver.ask_for(2, RESET)
+    with reader_of(driver) as read:
+        assert [gpu.why for gpu in read().gpus] == [None, *["the driver asks for a reset"] * 3]
+        driver.repair()
+        assert all(gpu.healthy for gpu in read().gpus)
+
+
+def test_driver_without_recovery_actions_has_healthy_gpus(read):
+    assert [(gpu.recovery, gpu.why) for gpu in read().gpus] == [(0, None)] * 4
+
+
 def test_lost_gpus_keep_their_uuids(driver, read):
     read()
     driver.lose(0)
@@ -124,12 +140,16 @@ def test_only_new_processes_see_a_driver_upgrade(driver, read):
         assert "version mismatch" in read_in_new_process().error
 
 
-def test_recording_reads_like_the_library(driver, read, tmp_path):
+@pytest.mark.parametrize("version", ["550.54.15", "580.65.06"])
+def test_recording_reads_like_the_library(tmp_path, version):
+    driver = FakeDriver(tmp_path / "driver", CARDS, version=version)
     driver.occupy(0)
+    driver.ask_for(1, RESET)
     path = tmp_path / "recording.json"
     command = [sys.executable, "-m", "p2p.worker.nvml"]
     path.write_bytes(subprocess.check_output(command, env=os.environ | driver.env, cwd=ROOT, timeout=HUNG))
-    assert NvmlReader(ReplayedLibrary(path)).read() == read()
+    with reader_of(driver) as read:
+        assert GpuHealthTracker().judge(NvmlReader(ReplayedLibrary(path)).read()) == read()
 
 
 def test_unloaded_driver_is_an_error(driver, read):
