@@ -1690,6 +1690,20 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/cluster/jobs/test_failed_gpus.py::test_job_that_crashes_before_the_next_reading_is_retried_on_another_gpu",
     ),
+    "a node offers GPUs that CUDA cannot open until its first check": Fault(
+        "0eccb5983",
+        "p2p/worker/gpu/sampler.py",
+        "probed.result(until - self._clock())",
+        "pass",
+        "tests/unit/p2p/worker/gpu/test_cuda_check.py::test_first_reading_has_the_verdict",
+    ),
+    "a GPU that needs a reset is offered after a restart": Fault(
+        "0eccb5983",
+        "p2p/worker/gpu/health.py",
+        "if gpu.recovery not in NO_RECOVERY:",
+        "if False:",
+        "tests/unit/p2p/worker/gpu/test_library.py::test_request_for_a_reset_is_seen_after_a_restart_and_in_every_mig_instance",
+    ),
     "one transient NVML error kills a job": Fault(
         "c754c51d",
         "p2p/worker/gpu/health.py",
