@@ -55,12 +55,13 @@ def show(client: CliClient, filters: dict[str, str], limit: int, printer: Printe
 
 
 def pages(
-    ask: Callable[[str], JsonObject], filters: dict[str, str], limit: int, *, path: str = JOBS
+    ask: Callable[[str], JsonObject], filters: dict[str, str], limit: int, *, path: str = JOBS, first: int = PAGE
 ) -> Iterator[tuple[list[AnyRecord], bool]]:
-    """Yield (jobs, whether more follow) for each page, which may be empty."""
-    left, cursor = limit, None
+    """Yield (jobs, whether more follow) for each page, which may be empty. A caller that may stop early can ask for a
+    smaller `first` page. The later ones then grow."""
+    left, cursor, most = limit, None, first
     while True:
-        size = min(left, PAGE) if limit else PAGE
+        size, most = min(left, most) if limit else most, min(4 * most, PAGE)
         query = {**filters, "limit": str(size)} | ({"cursor": cursor} if cursor else {})
         response = ask(f"{path}?{urlencode(query)}")
         left, cursor = left - len(response["jobs"]), response["cursor"]
@@ -70,19 +71,19 @@ def pages(
 
 
 def of_user(
-    ask: Callable[[str], JsonObject], filters: dict[str, str], user: str | None, *, path: str = JOBS
+    ask: Callable[[str], JsonObject], filters: dict[str, str], user: str | None, *, path: str = JOBS, first: int = PAGE
 ) -> Iterator[AnyRecord]:
     """Yield all matching jobs of this user, or the caller's if it is None. If the node does not know the caller, the
     jobs are filtered here by the login name."""
     owner = {"mine": "1"} if user is None else {"user": user}
     try:
-        for jobs, _ in pages(ask, filters | owner, 0, path=path):
+        for jobs, _ in pages(ask, filters | owner, 0, path=path, first=first):
             yield from jobs
     except CommandFailed as error:
         if error.field != "mine":
             raise
         name = login_name()
-        for jobs, _ in pages(ask, filters, 0, path=path):
+        for jobs, _ in pages(ask, filters, 0, path=path, first=first):
             yield from (job for job in jobs if job.get("user") == name)
 
 

@@ -24,6 +24,7 @@ from p2p.system.errors import CommandFailed, Usage
 
 NOT_FOUND = 404
 MOST_SKIPPED = 10  # unwanted records between two wanted ones that cost less than another request
+FIRST_FINISHED = 16  # records in the first page of a state, because most finished jobs are too old to be shown
 People = Sequence[str | None]  # None is the caller; empty for all users
 _NUMBER = re.compile(r"[1-9][0-9]{0,9}")
 _MEMBERS = re.compile(r"(.+)_\[([^\]]+)\]")
@@ -149,7 +150,7 @@ def listed(client: CliClient, states: Sequence[str], users: People, *, since: fl
             found.add(_of(client, {"state": state}, users, pages.JOBS))
             continue
         for user in [[name] for name in users] or [[]]:
-            newest_first = _of(client, {"state": state}, user, pages.FOR_PEOPLE)
+            newest_first = _of(client, {"state": state}, user, pages.FOR_PEOPLE, first=FIRST_FINISHED)
             for row in itertools.takewhile(lambda row: (row.get("finished_at") or since) >= since, newest_first):
                 if row["id"] not in found.arrays:
                     found.add([row])
@@ -160,11 +161,13 @@ def listed(client: CliClient, states: Sequence[str], users: People, *, since: fl
     return found
 
 
-def _of(client: CliClient, filters: dict[str, str], users: People, path: str) -> Iterator[AnyRecord]:
+def _of(
+    client: CliClient, filters: dict[str, str], users: People, path: str, *, first: int = pages.PAGE
+) -> Iterator[AnyRecord]:
     for user in users:
-        yield from pages.of_user(client.read, filters, user, path=path)
+        yield from pages.of_user(client.read, filters, user, path=path, first=first)
     if not users:
-        for page, _ in pages.pages(client.read, filters, 0, path=path):
+        for page, _ in pages.pages(client.read, filters, 0, path=path, first=first):
             yield from page
 
 
