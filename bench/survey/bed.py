@@ -19,7 +19,7 @@ from bench.harness import ROOT, delete_run
 from bench.peers.file_tasks import cpu_seconds
 from bench.survey.browser import Browser
 from bench.survey.relay import relay_to
-from bench.survey.rows import Cost, Row, Subject, Target
+from bench.survey.rows import Cost, Row, Subject
 from tests.support.nodes import ClusterProcesses, runner_and_jobs
 
 PATIENCE_SECONDS = 600.0
@@ -76,11 +76,10 @@ class Bed:
         def clock() -> float:
             return cpu_seconds(self.pids) - idle_share * (time.monotonic() - started)
 
-        if row.is_write or row.target is Target.LINEAR:
+        if row.is_write:
             before = clock()
             client_seconds, client_mb = self._run(row)
-            if row.is_write:
-                self.settle()
+            self.settle()
             node_seconds = clock() - before
         else:
             with relay_to(int(url.rpartition(":")[2]), clock) as relay, patch.dict(self.variables, P2P_URL=relay.url):
