@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 ARGUMENTS = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-sync"]
 STREAMS = ("/events", "follow=", "wait=")  # requests that stay open
 QUIET_MS = 400
-PATIENCE_SECONDS = 60.0
+PATIENCE_SECONDS = 120.0
 
 
 class Visit(NamedTuple):
@@ -69,7 +69,7 @@ def _load(page: sync_api.Page, url: str) -> list[str]:
     page.on("requestfailed", finished)
     page.on("response", check)
     page.on("pageerror", lambda error: errors.append(error.message))
-    page.goto(url)
+    page.goto(url, timeout=0)
     deadline, seen = time.monotonic() + PATIENCE_SECONDS, 0
     while seen < len(is_answered) or not all(is_answered.values()):
         if time.monotonic() > deadline:

@@ -80,6 +80,7 @@ class Cost(NamedTuple):
 
 
 NOISE = Cost(node_ms=8, client_ms=100, node_mb=15, client_mb=15)  # smaller figures count as these in a ratio
+WRITE_NOISE = NOISE._replace(node_ms=150)  # a write includes seconds of the nodes' idle use
 
 
 class Result(NamedTuple):
@@ -90,7 +91,7 @@ class Result(NamedTuple):
 
     @property
     def growth(self) -> Cost:
-        figures = zip(self.usual, self.large, NOISE, strict=True)
+        figures = zip(self.usual, self.large, WRITE_NOISE if self.row.is_write else NOISE, strict=True)
         return Cost(*(max(large, noise) / max(usual, noise) for usual, large, noise in figures))
 
     @property
