@@ -42,7 +42,8 @@ def turns_of(rows: Sequence[Row]) -> Iterator[list[Row]]:
         yield from [list(group)] * (1 if is_write else TURNS)
 
 
-def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row, Cost]:
+def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row, list[Cost]]:
+    """The cost of each turn of the named rows."""
     costs: defaultdict[Row, list[Cost]] = defaultdict(list)
     for turn in turns_of(rows):
         bed.settle()
@@ -58,13 +59,7 @@ def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row,
             if row.name and not costs[row]:
                 print(f"  {row.name}/{row.interface}: {cost.node_ms:,.0f} + {cost.client_ms:,.0f} ms", file=sys.stderr)
             costs[row].append(cost)
-    return {row: _typical(turns) for row, turns in costs.items() if turns and row.name}
-
-
-def _typical(turns: Sequence[Cost]) -> Cost:
-    """The least time, and the most memory: a node that has grown once does not grow again."""
-    node_ms, client_ms, node_mb, client_mb = zip(*turns, strict=True)
-    return Cost(min(node_ms), min(client_ms), max(node_mb), max(client_mb))
+    return {row: turns for row, turns in costs.items() if turns and row.name}
 
 
 def survey(subject: Subject, options: argparse.Namespace, browser: Browser) -> tuple[list[Result], list[str]]:
@@ -78,7 +73,11 @@ def survey(subject: Subject, options: argparse.Namespace, browser: Browser) -> t
             costs.append(run_rows(bed, rows, errors))
             if options.pause and size > usual:
                 _pause(bed)
-    results = [Result(name_of(subject, row), row, costs[0][row], cost) for row, cost in costs[1].items()]
+    results = [
+        Result.of(name_of(subject, row), row, costs[0][row], turns)
+        for row, turns in costs[1].items()
+        if row not in errors
+    ]
     return results, [f"{name_of(subject, row)} failed {error}" for row, error in errors.items()]
 
 

@@ -89,6 +89,12 @@ class Result(NamedTuple):
     usual: Cost
     large: Cost
 
+    @classmethod
+    def of(cls, name: str, row: Row, usual: Sequence[Cost], large: Sequence[Cost]) -> Result:
+        """Uses equally many turns of both sizes, so that a first read is not compared with a cached one."""
+        turns = min(len(usual), len(large))
+        return cls(name, row, _typical(usual[:turns]), _typical(large[:turns]))
+
     @property
     def growth(self) -> Cost:
         figures = zip(self.usual, self.large, WRITE_NOISE if self.row.is_write else NOISE, strict=True)
@@ -99,3 +105,9 @@ class Result(NamedTuple):
         """The worst figure, divided by its target."""
         score = max(self.growth) / (LINEAR_GROWTH if self.row.target is Target.LINEAR else LEVEL_GROWTH)
         return max(score, self.large.node_ms / EVERYDAY_NODE_MS) if self.row.target is Target.EVERYDAY else score
+
+
+def _typical(turns: Sequence[Cost]) -> Cost:
+    """The least time, and the most memory: a node that has grown once does not grow again."""
+    node_ms, client_ms, node_mb, client_mb = zip(*turns, strict=True)
+    return Cost(min(node_ms), min(client_ms), max(node_mb), max(client_mb))

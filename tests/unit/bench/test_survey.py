@@ -48,6 +48,11 @@ def test_everyday_read_misses_its_target_even_if_it_is_level():
     assert Result("row", curl("row", Target.EVERYDAY, "/"), slow, slow).score == 3
 
 
+def test_single_slow_read_is_compared_with_first_read_of_usual_size():
+    first, slow = USUAL._replace(node_ms=500), USUAL._replace(node_ms=5_000)
+    assert Result.of("row", curl("row", Target.LINEAR, "/"), [first, USUAL], [slow]).growth.node_ms == 10
+
+
 def test_relay_counts_overlapping_requests_once_and_pauses_not_at_all():
     with Relay(0, iter([1, 2, 4, 5, 50, 51]).__next__) as relay:
         first, second = relay.note(), relay.note()
