@@ -3,17 +3,23 @@
 Standard YAML reads ``NO`` as false, ``010`` as 8, ``12:30`` as 750 and ``1.10`` as 1.1, and keeps the last of two equal
 keys. Here a scalar becomes a number or boolean only if Python or JSON would write the value in exactly that way, so the
 text can always be recovered. Keys are always strings. `config.typed` then converts values to the types of a model.
+
+All YAML from users is parsed here, because a few kilobytes of it can otherwise overflow the stack of PyYAML's C code,
+or stand for gigabytes. Its depth and size are limited as if every alias were written out.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
-MOST_REPEATED = 1_000_000  # maximum number of values that aliases may add
 MOST_LEVELS = 64
 MOST_BYTES = 16 << 20  # default limit on the size of a file
 _ZERO_BYTES = "contains zero bytes, like binary data or text that is partly UTF-16: save it as UTF-8"
@@ -23,6 +29,18 @@ _NOTHING = ("", "~", "null", "Null", "NULL")
 _UNQUOTED = ("cannot start any token", "alphabetic or numeric", "undefined alias", "values are not allowed")
 _OWN_TAG = "tag:yaml.org,2002:"
 _KNOWN_TAGS = tuple(f"{_OWN_TAG}{name}" for name in ("str", "int", "float", "bool", "null", "seq", "map", "merge"))
+_TOO_DEEP = f"is nested more than {MOST_LEVELS} levels deep"
+
+
+class AliasLimit(NamedTuple):
+    """How much the aliases of one text may add to it."""
+
+    values: float
+    characters: float
+
+
+USUAL_LIMIT = AliasLimit(100_000, MOST_BYTES)
+NO_LIMIT = AliasLimit(math.inf, math.inf)  # for a text that was accepted before, perhaps by an earlier release
 
 
 class Unreadable(ValueError):
@@ -47,7 +65,7 @@ class Document:
     def __init__(self, root: Any) -> None:
         """`root` is PyYAML's node, None for an empty file."""
         self._root = root
-        self.value: Any = _Builder().build(root, 0) if root is not None else None
+        self.value: Any = _Builder().build(root) if root is not None else None
 
     def line_of(self, *where: str | int) -> int:
         """Returns the line of the key or item at this path, or of its nearest existing parent."""
@@ -120,13 +138,32 @@ def decode(raw: bytes, *, may_be_binary: bool = False) -> str:
     return text
 
 
-def parse(text: str) -> Document:
+def parse(text: str, limit: AliasLimit = USUAL_LIMIT) -> Document:
     """Parses a YAML text of one document. Raises Unreadable."""
+    with _composed(text, "BaseLoader", limit) as (_, root):
+        return Document(root)
+
+
+def parse_standard(text: str) -> Any:
+    """The value that other programs read, such as false for ``no``. Raises Unreadable."""
+    with _composed(text, "SafeLoader", USUAL_LIMIT) as (loader, root):
+        try:
+            return None if root is None else loader.construct_document(root)
+        except (ValueError, LookupError, AttributeError) as error:  # a date or a tag that does not fit its value
+            raise Unreadable(f"is not YAML: {error}") from None
+
+
+@contextmanager
+def _composed(text: str, loader_name: str, limit: AliasLimit) -> Iterator[tuple[Any, Any]]:
+    """Yields PyYAML's loader and root node, if the text is within the limits. Turns its errors into Unreadable."""
     import yaml  # lazy: the import would take a third of the start time of `p2pctl`
 
-    loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)(text)
+    loader = _depth_limited(getattr(yaml, f"C{loader_name}", getattr(yaml, loader_name)))(text)
     try:
-        return Document(loader.get_single_node())
+        root = loader.get_single_node()
+        if root is not None and "*" in text:
+            _AliasCounter(limit).measure(root, 0)
+        yield loader, root
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         line = mark.line + 1 if mark is not None else 0
@@ -136,10 +173,26 @@ def parse(text: str) -> Document:
         raise Unreadable(f"is not YAML: {problem}{_hint(problem, text.splitlines()[:line][-2:])}", line) from None
     except yaml.YAMLError as error:
         raise Unreadable(f"is not YAML: {' '.join(str(error).split())}") from None
-    except RecursionError:
-        raise Unreadable(f"is nested more than {MOST_LEVELS} levels deep") from None
     finally:
         loader.dispose()
+
+
+@cache
+def _depth_limited(base: Any) -> Any:
+    class Loader(base):  # type: ignore[misc]  # the base class is chosen at run time
+        """PyYAML calls these two methods around each node, also from C, where nothing else limits its recursion."""
+
+        depth = 0
+
+        def descend_resolver(self, parent: Any, index: Any) -> None:
+            if self.depth > MOST_LEVELS:
+                raise Unreadable(_TOO_DEEP, parent.start_mark.line + 1)
+            self.depth += 1
+
+        def ascend_resolver(self) -> None:
+            self.depth -= 1
+
+    return Loader
 
 
 def _hint(problem: str, rows: list[str]) -> str:
@@ -177,50 +230,62 @@ def _is_plain(node: Any) -> bool:
     return node.style in (None, "")
 
 
+class _AliasCounter:
+    """Measures PyYAML's nodes as if each alias were written out, but visits each only once. Raises Unreadable."""
+
+    def __init__(self, limit: AliasLimit) -> None:
+        self._limit = limit
+        self._sizes: dict[Any, tuple[int, int, int] | None] = {}  # None while a node is being measured
+        self._added_values = self._added_characters = 0
+
+    def measure(self, node: Any, depth: int) -> tuple[int, int, int]:
+        """Returns the number of values below a node, its characters, and the levels below it."""
+        if node in self._sizes:
+            return self._repeat(node, depth)
+        self._sizes[node] = None
+        if node.id == "scalar":
+            size = (0, len(node.value), 0)
+        else:
+            children = node.value if node.id == "sequence" else [child for pair in node.value for child in pair]
+            sizes = [self.measure(child, depth + 1) for child in children]
+            values, characters, levels = zip((len(node.value), 0, -1), *sizes, strict=True)
+            size = (sum(values), sum(characters), max(levels) + 1)
+        self._sizes[node] = size
+        return size
+
+    def _repeat(self, node: Any, depth: int) -> tuple[int, int, int]:
+        line, limit = node.start_mark.line + 1, self._limit
+        if (size := self._sizes[node]) is None:
+            raise Unreadable("has an anchor that contains itself", line)
+        values, characters, levels = size
+        self._added_values += values
+        self._added_characters += characters
+        if depth + levels > MOST_LEVELS:
+            raise Unreadable(_TOO_DEEP, line)
+        if self._added_values > limit.values:
+            raise Unreadable(f"repeats more than {limit.values:,} values by its anchors", line)
+        if self._added_characters > limit.characters:
+            raise Unreadable(f"repeats more than {int(limit.characters) >> 20} MiB of text by its anchors", line)
+        return size
+
+
 class _Builder:
-    """Builds values from PyYAML's nodes. The value of an anchor is built once, and the size and depth are limited as if
-    it were written out at each use."""
+    """Builds values from PyYAML's nodes. The value of an anchor is built once."""
 
     def __init__(self) -> None:
-        self._built: dict[int, tuple[Any, int, int]] = {}  # id of a node -> its value, number of values, levels
-        self._open: set[int] = set()
-        self._repeated = 0
-        self._written_out = 0
-        self._deepest = 0
+        self._built: dict[Any, Any] = {}  # by node
 
-    def build(self, node: Any, depth: int) -> Any:
-        line = node.start_mark.line + 1
-        value, size, levels = self._built.get(id(node), (None, 0, 0))
-        self._deepest = max(self._deepest, depth + levels)
-        if self._deepest > MOST_LEVELS:
-            raise Unreadable(f"is nested more than {MOST_LEVELS} levels deep", line)
-        if size:
-            self._repeated += size
-            self._written_out += size
-            if self._repeated > MOST_REPEATED:
-                raise Unreadable(f"repeats more than {MOST_REPEATED} values by its anchors", line)
-            return value
-        if id(node) in self._open:
-            raise Unreadable("has an anchor that contains itself", line)
+    def build(self, node: Any) -> Any:
         if node.tag not in _KNOWN_TAGS:
-            raise Unreadable(f"has the tag {node.tag.replace(_OWN_TAG, '!!')}, which is not supported", line)
-        before = self._written_out
-        self._written_out += 1
+            tag = node.tag.replace(_OWN_TAG, "!!")
+            raise Unreadable(f"has the tag {tag}, which is not supported", node.start_mark.line + 1)
         if node.id == "scalar":
             return plain(node.value) if _is_plain(node) else node.value
-        self._open.add(id(node))
-        outside, self._deepest = self._deepest, depth
-        value = (
-            self._mapping(node, depth)
-            if node.id == "mapping"
-            else [self.build(child, depth + 1) for child in node.value]
-        )
-        self._open.discard(id(node))
-        self._built[id(node)] = (value, self._written_out - before, self._deepest - depth)
-        self._deepest = max(outside, self._deepest)
-        return value
+        if node not in self._built:
+            self._built[node] = self._mapping(node) if node.id == "mapping" else list(map(self.build, node.value))
+        return self._built[node]
 
-    def _mapping(self, node: Any, depth: int) -> dict[str, Any]:
+    def _mapping(self, node: Any) -> dict[str, Any]:
         merged: dict[str, Any] = {}
         own: dict[str, Any] = {}
         lines: dict[str, int] = {}
@@ -228,7 +293,7 @@ class _Builder:
             line = key.start_mark.line + 1
             if key.id != "scalar":
                 raise Unreadable("has a key that is not a scalar", line)
-            built = self.build(value, depth + 1)
+            built = self.build(value)
             if key.value == "<<" and _is_plain(key):
                 for mapping in reversed(built if isinstance(built, list) else [built]):
                     if not isinstance(mapping, dict):

@@ -25,7 +25,7 @@ from pydantic import BaseModel, ValidationError
 from typing_extensions import get_type_hints, is_typeddict
 
 from config import documents, units
-from config.documents import Document, Unreadable
+from config.documents import AliasLimit, Document, Unreadable
 
 Model = TypeVar("Model", bound=BaseModel)
 Place = tuple[int | str, ...]
@@ -71,9 +71,9 @@ def read(path: Path, model: type[Model]) -> tuple[Model, Document]:
     return parse(documents.read(path), model)
 
 
-def parse(text: str, model: type[Model]) -> tuple[Model, Document]:
+def parse(text: str, model: type[Model], limit: AliasLimit = documents.USUAL_LIMIT) -> tuple[Model, Document]:
     """Like `read`, for the text of a file. Raises Unreadable."""
-    document = documents.parse(text)
+    document = documents.parse(text, limit)
     try:
         return fit(model, document.value), document
     except InvalidField as error:

@@ -20,7 +20,7 @@ from pydantic import Field, create_model, model_validator
 
 from config import documents, typed, units
 from config.credentials import masked_text
-from config.documents import Unreadable
+from config.documents import NO_LIMIT, USUAL_LIMIT, Unreadable
 from coordination.errors import InvalidInput
 from coordination.jobs import fields, kind_programs
 from coordination.jobs.field_types import Argument, NameTemplate, Number, Scalar, ShortWord, StrictModel, Text, Whole
@@ -329,11 +329,19 @@ class Kinds:
         return cls.parse(text, path, os.environ if environment is None else environment)
 
     @classmethod
-    def parse(cls, text: str, path: Path | None = None, environment: Mapping[str, str] | None = None) -> Kinds:
-        """Like `load`, but by default no variable overrides a timeout."""
+    def parse(
+        cls,
+        text: str,
+        path: Path | None = None,
+        environment: Mapping[str, str] | None = None,
+        *,
+        is_accepted: bool = False,
+    ) -> Kinds:
+        """Like `load`, but by default no variable overrides a timeout. A text that `is_accepted` already, perhaps by an
+        earlier release, is not held to the limits on aliases."""
         name = path or FILE_NAME
         try:
-            catalogue, document = typed.parse(text, Catalogue)
+            catalogue, document = typed.parse(text, Catalogue, NO_LIMIT if is_accepted else USUAL_LIMIT)
         except Unreadable as error:
             raise InvalidInput("", error.at(name)) from None
         try:
@@ -350,7 +358,7 @@ class Kinds:
     def error_at(self, place: typed.Place, field: str, detail: str) -> InvalidInput:
         """An error with the file's name and line. `field` is inside `place`, and may look like ``jobs[1].kind``."""
         where = (*place, *field_steps(field))
-        located = Unreadable(f"{typed.join(*where)}: {detail}", documents.parse(self.text).line_of(*where))
+        located = Unreadable(f"{typed.join(*where)}: {detail}", documents.parse(self.text, NO_LIMIT).line_of(*where))
         return InvalidInput("", located.at(self.path or FILE_NAME))
 
     @property

@@ -119,7 +119,7 @@ def _numbers(flows: Iterable[Flow]) -> Numbers:
 @lru_cache(maxsize=2 * KEPT_VERSIONS)
 def _numbers_in(text: str) -> Numbers:
     with suppress(InvalidInput):  # it may be of a later release
-        return _numbers(_flows(Kinds.parse(text)))
+        return _numbers(_flows(Kinds.parse(text, is_accepted=True)))
     return frozenset()
 
 

@@ -118,7 +118,7 @@ class DefinitionApplier:
     async def stored(self, version: int) -> Kinds:
         """A definition of the history, with its folders. Raises Refused (404) and InvalidInput."""
         applied = history.find(await self._definitions.versions(), version)
-        kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text))
+        kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
         return kinds.with_folders(applied.folders)
 
     async def return_to_files(self, *, dry_run: bool, replace: bool = True, may_delete: bool = False) -> DefinitionPlan:

@@ -40,7 +40,7 @@ def sealed(kinds: Kinds, seal: Seal) -> Kinds:
     if restored != sealing.with_texts(_texts_of(kinds.text), lambda value: sealing.unsealed(value, clear)):
         raise InvalidInput("", _NOT_SEALED)
     folders = {name: {**fields, **sealing.sealed_fields(fields, seal)} for name, fields in kinds.folders.items()}
-    return Kinds.parse(text).with_folders(folders)
+    return Kinds.parse(text, is_accepted=True).with_folders(folders)
 
 
 def _texts_of(text: str) -> Any:

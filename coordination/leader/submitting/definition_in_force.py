@@ -97,7 +97,7 @@ class Definitions:
     async def _parse(self, applied: Applied) -> tuple[Kinds, str]:
         """A node that cannot read the definition must still be able to lead, but not with the kinds of its file."""
         try:
-            kinds = await self._validator.run(partial(Kinds.parse, applied.text))
+            kinds = await self._validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
         except InvalidInput as error:
             log.error("the applied definition cannot be read: %s", error)
             return Kinds({}, {}), str(error)

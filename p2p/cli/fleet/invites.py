@@ -10,8 +10,8 @@ from typing import Annotated, Any
 from urllib.parse import quote
 
 import typer
-import yaml
 
+from config import documents
 from coordination.wording import clock
 from p2p.cli import transfers, units
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
@@ -164,7 +164,8 @@ def _host_keys(pairs: list[str]) -> dict[str, Any]:
         if not equals:
             raise Usage(f"--set: {pair!r} is not KEY=VALUE")
         try:
-            keys[key] = value if key == "advertise" else yaml.safe_load(value)  # an IPv6 address looks like a list
-        except yaml.YAMLError:
+            # An IPv6 address looks like a list.
+            keys[key] = value if key == "advertise" else documents.parse_standard(value)
+        except documents.Unreadable:
             raise Usage(f"--set: the value of {key} is not valid YAML") from None
     return keys

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from coordination.jobs.records import SubmittedBatch
 NOT_SENT = "0" * 64  # placeholder for the root of a folder that is not uploaded yet
 MOST_BYTES = 256 << 20  # of a file: about a million jobs
+ALIAS_LIMIT = documents.AliasLimit(1_000_000, MOST_BYTES)
 BATCH_JOBS = 10_000
 BATCH_BYTES = 8 << 20  # half of a node's request size limit
 OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # files with one command per line
@@ -195,7 +196,7 @@ class _Text:
 
     @cached_property
     def document(self) -> Document:
-        return documents.parse(self._text if self._value is None else json_text.for_yaml(self._text))
+        return documents.parse(self._text if self._value is None else json_text.for_yaml(self._text), ALIAS_LIMIT)
 
     @property
     def value(self) -> Any:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import yaml
 
+from config import documents
 from coordination.job_warnings import first_of
 from coordination.jobs.values import project_tools
 from coordination.jobs.values.project_tools import CONDA_LOCK, CONDA_PLATFORM, EXPLICIT, ProjectFileReader
@@ -43,7 +44,6 @@ _OF_OTHER_SYSTEMS = re.compile(
 )
 _ALSO_ON_LINUX = {"libcxx", "libgfortran"}
 _OTHER_PREFIX = re.compile(r"^prefix:\s*[\"']?([A-Za-z]:|/Users/|/opt/homebrew/)", re.MULTILINE)
-_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
 class UnusableCondaFile(Exception):
@@ -154,7 +154,7 @@ def _url_line(package: dict[str, Any]) -> str:
 
 
 def _load(text: str) -> dict[str, Any]:
-    with suppress(yaml.YAMLError, ValueError, RecursionError):
-        if isinstance(document := yaml.load(text, _LOADER), dict):  # noqa: S506 - a safe loader
+    with suppress(documents.Unreadable):
+        if isinstance(document := documents.parse_standard(text), dict):
             return document
     return {}

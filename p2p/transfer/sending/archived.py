@@ -28,15 +28,16 @@ class UnpackedArchive:
         self.top.mkdir()
         self._of_macos = tar_archive.unpack(raw, self.top)
         self._destinations = (scratch / str(number) for number in count())
+        self._budget = archive_links.Budget()
         self._used: set[PurePosixPath] = set()
 
     def working_dir(self, name: str, jobs_file: Path) -> ArchivedDir:
         """The folder that `jobs_file` calls `name`, without that file. Raises BadTree."""
         file = PurePosixPath(jobs_file.relative_to(self.top))
-        folder = archive_links.resolve(self.top, file.parent / name, self._used)
+        folder = archive_links.resolve(self.top, file.parent / name, self._used, self._budget)
         if folder is None or folder.is_absolute() or not os.path.isdir(self.top / folder):  # noqa: PTH112 - long names
             raise BadTree(f"the archive has no folder {name}, relative to {file}; if it is a link, pack its target too")
-        copy = archive_links.copy_folder(self.top, folder, next(self._destinations))
+        copy = archive_links.copy_folder(self.top, folder, next(self._destinations), self._budget)
         self._used.update(copy.origins.values(), copy.followed)
         directory = ArchivedDir(copy, self.top)
         if file.is_relative_to(folder):

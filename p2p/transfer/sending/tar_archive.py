@@ -8,22 +8,31 @@ from __future__ import annotations
 
 import gzip
 import io
+import math
 import os
 import shutil
 import tarfile
+import tempfile
 import zlib
+from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
+from typing import IO, cast
 
-from p2p.transfer.tree import BadTree
+from p2p.transfer.tree import MAX_PATH, BadTree
 
 MAX_BYTES = 128 << 20
 MAX_MEMBERS = 20_000
 MAX_DEPTH = 100
+MAX_HEADER_BYTES = 1 << 20  # of one member: its name, attributes and list of holes, which tarfile keeps in memory
+MEAN_HEADER_BYTES = 4 << 10
+MAX_SHARED_ATTRIBUTES = 100  # tarfile copies them to each member
+_BLOCK_BYTES = 1 << 20
 _GZIP = b"\x1f\x8b"
 _OTHER_FORMATS = (b"PK\x03\x04", b"\xfd7zXZ", b"BZh9", b"\x28\xb5\x2f\xfd")  # zip, xz, bzip2 and zstd
 _APPLE_DOUBLE = b"\x00\x05\x16\x07"
 _END = bytes(tarfile.BLOCKSIZE)
 _TOO_LARGE = f"it has more than {MAX_BYTES >> 20} MiB or {MAX_MEMBERS:,} files"
+_LONG_HEADERS = "the names and attributes of its files are too long; pack it with tar --no-xattrs"
 
 
 def is_archive(raw: bytes) -> bool:
@@ -35,29 +44,67 @@ def unpack(raw: bytes, top: Path) -> list[str]:
     if raw.startswith(_OTHER_FORMATS):
         raise BadTree("the archive must be a tar file, uncompressed or with gzip: tar cz")
     try:
-        if raw.startswith(_GZIP):
-            raw = gzip.GzipFile(fileobj=io.BytesIO(raw)).read(MAX_BYTES + 1)
-        if len(raw) > MAX_BYTES:
-            raise ValueError(_TOO_LARGE)
-        return _unpack(raw, top.resolve())
+        with tempfile.TemporaryFile(dir=top) as file:
+            _decompress(raw, file)
+            return _unpack(file, top.resolve())
     except (tarfile.TarError, zlib.error, EOFError, ValueError, OSError, RuntimeError) as error:
         raise BadTree(f"the archive cannot be unpacked: {error}") from None
 
 
-def _unpack(raw: bytes, top: Path) -> list[str]:
-    size, left_out = 0, []
-    with tarfile.open(fileobj=io.BytesIO(raw), mode="r:") as archive:
-        for number, member in enumerate(archive, 1):
-            size += member.size  # a sparse file is larger than its archive
-            if size > MAX_BYTES or number > MAX_MEMBERS:
+def _decompress(raw: bytes, file: IO[bytes]) -> None:
+    source = gzip.GzipFile(fileobj=io.BytesIO(raw)) if raw.startswith(_GZIP) else io.BytesIO(raw)
+    while block := source.read(_BLOCK_BYTES):
+        if file.tell() + len(block) > MAX_BYTES:
+            raise ValueError(_TOO_LARGE)
+        file.write(block)
+    file.seek(0)
+
+
+def _unpack(file: IO[bytes], top: Path) -> list[str]:
+    size, left_out, metered = 0, [], _MeteredFile(file)
+    paths: set[str] = set()  # with the folders that are no members
+    with tarfile.open(fileobj=cast("IO[bytes]", metered), mode="r:") as archive:
+        for number, member in enumerate(_members(archive, metered), 1):
+            size += abs(member.size)  # a sparse file is larger than its archive
+            name = _relative(member.name).as_posix()
+            while name and name not in paths:
+                paths.add(name)
+                name = name.rpartition("/")[0]
+            if size > MAX_BYTES or max(number, len(paths)) > MAX_MEMBERS:
                 raise ValueError(_TOO_LARGE)
             if _is_apple_double(archive, member):
                 left_out.append(str(PurePosixPath(member.name)))
             else:
                 _write(archive, member, top)
-        if not raw.startswith(_END, archive.offset):  # tarfile stops silently at a missing or damaged header
+        file.seek(archive.offset)
+        if file.read(len(_END)) != _END:  # tarfile stops silently at a missing or damaged header
             raise ValueError("it is incomplete")
     return left_out
+
+
+class _MeteredFile:
+    """Raises ValueError instead of reading more than `allowance` bytes."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file, self.seek, self.tell, self.seekable = file, file.seek, file.tell, file.seekable
+        self.allowance: float = MAX_HEADER_BYTES
+
+    def read(self, size: int) -> bytes:
+        if not 0 <= size <= self.allowance:
+            raise ValueError(_LONG_HEADERS)
+        self.allowance -= size
+        return self._file.read(size)
+
+
+def _members(archive: tarfile.TarFile, file: _MeteredFile) -> Iterator[tarfile.TarInfo]:
+    """Only what tarfile reads between two members counts as headers."""
+    for member in archive:
+        if len(archive.pax_headers) > MAX_SHARED_ATTRIBUTES:
+            raise ValueError(_LONG_HEADERS)
+        left, file.allowance = file.allowance, math.inf
+        yield member
+        file.allowance = min(left + MEAN_HEADER_BYTES, MAX_HEADER_BYTES)
+        member.pax_headers, member.sparse = {}, None  # tarfile keeps every member
 
 
 def _is_apple_double(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bool:
@@ -89,10 +136,19 @@ def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, top: Path) -> None
 
 def _inside(top: Path, name: str) -> Path:
     """The path of a member, which no link is on the way to. Raises ValueError."""
+    path = top / _relative(name)
+    if path.parent.resolve() != path.parent:
+        raise ValueError(f"{name!r} leads out of it")
+    return path
+
+
+def _relative(name: str) -> PurePosixPath:
+    """Raises ValueError."""
+    if len(name) > MAX_PATH:
+        raise ValueError(f"{name[:80]!r} is too long a name")
     relative = PurePosixPath(name)
     if len(relative.parts) > MAX_DEPTH:
         raise ValueError(f"it has more than {MAX_DEPTH} levels of folders")
-    path = top / relative
-    if relative.is_absolute() or ".." in relative.parts or path.parent.resolve() != path.parent:
+    if relative.is_absolute() or ".." in relative.parts:
         raise ValueError(f"{name!r} leads out of it")
-    return path
+    return relative

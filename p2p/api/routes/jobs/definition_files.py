@@ -48,13 +48,16 @@ def _from_archive(raw: bytes, sender: Sender) -> Kinds:
         except BadTree as error:
             raise InvalidInput("", str(error)) from None
         file = _jobs_file_in(archive.top)
-        kinds = _from_text(file.read_bytes())
-        folders = {}
-        for folder, kind in kinds.named_folders.items():
-            try:
-                folders[folder] = _send(archive.working_dir(folder, file), folder, sender)
-            except BadTree as error:
-                raise kinds.error_at(("kinds", kind), "working_dir", str(error)) from None
+        with file.open("rb") as stream:
+            kinds = _from_text(stream.read(MAX_APPLIED_BYTES + 1))
+        directories, folders = {}, {}
+        try:
+            for folder in kinds.named_folders:  # all of them first, because they share the archive's limits
+                directories[folder] = archive.working_dir(folder, file)
+            for folder, directory in directories.items():
+                folders[folder] = _send(directory, folder, sender)
+        except BadTree as error:
+            raise kinds.error_at(("kinds", kinds.named_folders[folder]), "working_dir", str(error)) from None
         for line in archive.left_out(file):
             sender.warn(line)
         return kinds.with_folders(folders)

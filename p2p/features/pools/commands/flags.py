@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
-import yaml
-
 from config import documents, typed
 from config.documents import Unreadable
 from config.units import InvalidValue, seconds
@@ -193,9 +191,9 @@ def _add(options: dict[str, Any], pair: str) -> None:
 
 def _value(key: str, text: str) -> Any:
     try:
-        value = yaml.safe_load(text)
+        value = documents.parse_standard(text)
         json.dumps(value, allow_nan=False)
-    except (yaml.YAMLError, TypeError, ValueError):
+    except (TypeError, ValueError):
         raise Usage(f"--node-option: the value of {key} is not plain YAML; put it in quotes") from None
     return text if value is False and text == "off" else value  # as in memory_policy=off
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import yaml
 
+from config import documents
 from config.access import WORKER_PREFIX
 from config.atomic_files import write_private
 from config.fleet_host import LOOPBACK
@@ -57,8 +58,8 @@ def _settings(plan: JsonObject) -> dict[str, Any]:
             if not isinstance(section := section.setdefault(name, {}), dict):
                 raise OrderError(f"--set {key}: {name} is not a section of the settings")
         try:
-            section[last] = text if key in ("advertise", "host") or text == "off" else yaml.safe_load(text)
-        except yaml.YAMLError:
+            section[last] = text if key in ("advertise", "host") or text == "off" else documents.parse_standard(text)
+        except documents.Unreadable:
             raise OrderError(f"--set {key}: the value is not valid YAML") from None
     return settings
 

@@ -6,7 +6,6 @@ import json
 import math
 from typing import Annotated, Any
 
-import yaml
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from config import documents
@@ -43,12 +42,10 @@ def _parse_template(value: Any) -> Any:
     if len(value) > MAX_TEMPLATE_CHARS:
         raise ValueError(f"must have at most {MAX_TEMPLATE_CHARS:,} characters")
     try:
-        documents.parse(value)  # rejects repeated keys, and anchors that expand without bounds
-        parsed = yaml.safe_load(value)  # reads `0400` and `yes` as kubectl does
+        documents.parse(value)  # rejects repeated keys
+        parsed = documents.parse_standard(value)  # reads `0400` and `yes` as kubectl does
     except documents.Unreadable as error:
         raise ValueError(f"line {error.line}: {error}" if error.line else str(error)) from None
-    except yaml.YAMLError as error:
-        raise ValueError(f"is not YAML: {' '.join(str(error).split())}") from None
     if not isinstance(parsed, dict):
         raise ValueError('must be the YAML of a Pod, and not the name of a file: template="$(cat pod.yaml)"')
     return parsed
