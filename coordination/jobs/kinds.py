@@ -45,6 +45,7 @@ RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides t
 MAX_TRIGGERS = 1_000  # of one kind
 MAX_INSTANCES = 1_000  # of one kind
 MAX_FOLDERS = 100  # of one kind
+MAX_FOLDER_CHARS = 4096
 MAX_KEPT = 100_000
 EXAMPLE = ["p2p-python", "-m", "examples.learner.fleet"]  # the program of the shipped kinds
 _OFFERED = {"working_dir", "requires", *kind_programs.FIELDS}
@@ -98,7 +99,7 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         None,
         description="program and arguments; `{name}` is replaced by a param, and `${name}` stays unless it is a param",
     )
-    working_dir: Annotated[Text, Field(min_length=1, max_length=4096)] | None = Field(
+    working_dir: Annotated[Text, Field(min_length=1, max_length=MAX_FOLDER_CHARS)] | None = Field(
         None,
         description="folder with the program, relative to this file; applying the file uploads it, or with `{name}` "
         "each folder that `params` and `populate.vary` name",
@@ -154,6 +155,13 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
     def _has_valid_folders(self) -> Kind:
         if self.populate is not None and self.populate.seed_param in self.params_of_folder:
             raise ValueError("working_dir: cannot use the `seed_param`, whose values have no end; use `vary`")
+        texts = self.variants.texts() if self.params_of_folder else {}
+        longest = {
+            name: max(map(len, [*texts.get(name, ()), param_text(self.params.get(name, ""))]))
+            for name in self.params_of_folder
+        }
+        if sum(longest.get(name, 0) for name in _PLACEHOLDER.findall(self.working_dir or "")) > MAX_FOLDER_CHARS:
+            raise ValueError(f"working_dir: has more than {MAX_FOLDER_CHARS:,} characters with its params filled in")
         if len(self.folders) > MAX_FOLDERS:
             raise ValueError(f"working_dir: names more than {MAX_FOLDERS} folders, which is the limit")
         for folder in self.folders:

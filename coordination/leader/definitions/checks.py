@@ -23,6 +23,7 @@ from coordination.leader.submitting.submission import Submission
 from coordination.leader.voters import UPGRADED, Voters
 
 ANY_ROOT = "0" * 64
+MAX_SERIES = 10_000  # of a new definition; each takes a job to check, and 20 lines can describe a million
 WITH_STATE = iterations.LoopProgress(version=1)  # of a loop after its first iteration
 
 
@@ -50,6 +51,8 @@ def check(kinds: Kinds, now_ms: int, voters: Voters = UPGRADED, *, rejects_mista
     kinds = kinds.with_folders({folder: {"working_dir": ANY_ROOT} for folder in kinds.named_folders} | kinds.folders)
     if not voters.are_upgraded and (form := next(_new_forms(kinds), None)):
         voters.require_upgrade(form)
+    if rejects_mistakes:
+        _check_series(kinds)
     _check_varied(kinds)
     required = Requirements()
     states = {f"{name_of(loop)}@{WITH_STATE.version}" for loop in kinds.loops}
@@ -113,6 +116,15 @@ def _fills_texts(job: JobSpec, kinds: Kinds) -> bool:
     kind = kinds.by_name[kinds.canonical(job.kind)] if job.kind in kinds.names else Kind()
     words = names_in(" ".join([*job.env.values(), job.name or ""])) | kind.words_of_texts
     return not words.isdisjoint([*job.params, *kind.params])
+
+
+def _check_series(kinds: Kinds) -> None:
+    total = 0
+    for name, kind in kinds.by_name.items():
+        total += len(kind.combinations(kind.params_of_names))
+        if total > MAX_SERIES:
+            problem = f"the file has more than {MAX_SERIES:,} kinds, counting each variant with its own names of files"
+            raise kinds.error_at(("kinds", name), "", problem)
 
 
 def _check_varied(kinds: Kinds) -> None:

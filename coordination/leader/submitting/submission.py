@@ -18,7 +18,7 @@ from coordination.jobs import definition_digests, fields, instances, provenance
 from coordination.jobs.experiments import halving
 from coordination.jobs.features import needed_by
 from coordination.jobs.field_types import exit_codes
-from coordination.jobs.grids import fill, names_in, param_text
+from coordination.jobs.grids import fill, names_in
 from coordination.jobs.ids import new_ids
 from coordination.jobs.job import JobSpec, check_directions
 from coordination.jobs.job_texts import JobTexts
@@ -240,9 +240,9 @@ class Submission:
             spec = _without_outputs(spec)
         grid = GridJob(spec, kinds, name) if spec.grid is not None else None
         spec = spec if grid is None else grid.spec
-        if spec.params:
-            texts = {key: param_text(value) for key, value in spec.params.items() if key.isidentifier()}
-            check_filled([*(spec.command or ()), *spec.outputs, *spec.resume_with], texts, "params")
+        if spec.params or kind.params:
+            texts = {key: text for key, text in kind.param_texts(spec.params).items() if key.isidentifier()}
+            check_filled([*(spec.command or kind.command or ()), *spec.outputs, *spec.resume_with], texts, "params")
         timeout = spec.timeout_seconds if spec.timeout_seconds is not None else kinds.timeout_seconds(name)
         values = vars(spec) | {key: getattr(kind, key) for key in fields.KIND_DEFAULTS if getattr(spec, key) is None}
         requires = values["requires"]
