@@ -9,11 +9,13 @@ from __future__ import annotations
 import os
 import re
 import stat
+import threading
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import msgpack
 
@@ -25,6 +27,7 @@ MAX_ENTRIES = 1_000_000
 MAX_BYTES = 256 << 20  # of an encoded tree
 MAX_PATH, MAX_NAME = 4_095, 255  # Linux's own limits
 MAX_DEPTH = 256  # nested folders
+SHARED_BYTES = 64 << 10  # a longer list is decoded once for all who use it at the same time
 ROOT = re.compile(r"[0-9a-f]{64}")
 _NO_NAMES = frozenset((b"", b".", b".."))
 _KINDS = (stat.S_IFREG, stat.S_IFLNK, stat.S_IFDIR)
@@ -121,8 +124,23 @@ def tree_of(entries: Iterable[Entry]) -> Tree:
     return Tree(ordered, raw)
 
 
+_in_use: WeakValueDictionary[bytes, Tree] = WeakValueDictionary()  # by their encoded form
+_decoding: WeakValueDictionary[bytes, threading.Lock] = WeakValueDictionary()
+
+
 def decode(raw: bytes) -> Tree:
-    """Raises BadTree."""
+    """Raises BadTree. A tree takes about ten times the memory of its encoded form, so threads share a large one."""
+    if len(raw) < SHARED_BYTES:
+        return _decode(raw)
+    raw = bytes(raw)
+    lock = _decoding.setdefault(raw, threading.Lock())
+    with lock:
+        if (tree := _in_use.get(raw)) is None:
+            tree = _in_use[raw] = _decode(raw)
+        return tree
+
+
+def _decode(raw: bytes) -> Tree:
     try:
         # The hook is Python code, which lets the node's other threads run while a long list is parsed.
         version, rows = msgpack.unpackb(raw, use_list=False, max_array_len=MAX_ENTRIES, list_hook=lambda row: row)

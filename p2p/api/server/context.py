@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -105,6 +106,7 @@ class Context:
     traffic: Traffic = field(default_factory=Traffic)
     port_connections: dict[str, PortConnection] = field(default_factory=dict)  # by name (`p2p.api.routes.jobs.ports`)
     port_lookups: SharedWork[list[Port]] = field(default_factory=SharedWork)
+    turns: defaultdict[object, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))  # see `turns`
     shared_connections: set[tuple[Caller, str, int]] = field(default_factory=set)  # audited: (caller, job, hour)
 
     def alone(self) -> bool:

@@ -22,6 +22,7 @@ from coordination.wording import count, span
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import Json, Query, fresh, integer, operation, string
 from p2p.api.server.policy import VIEWER, Policy, Routes
+from p2p.api.server.turns import turn
 from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
 routes = Routes(tag="costs")
@@ -111,21 +112,22 @@ async def costs(request: web.Request) -> Json[CostReport]:
     """
     node_context, by, days, limit = context(request), BY.of(request), DAYS.of(request), LIMIT.of(request)
     as_of, dispatcher = await node_context.read_point(request), node_context.dispatcher
-    until_ms = dispatcher.now_ms()
-    since_ms = until_ms - days * 24 * HOUR_MS
-    machines, warnings = await _machines(dispatcher, since_ms, until_ms)
-    new = [name for name, machine in machines.items() if machine.requested_ms >= since_ms]
-    claims = await dispatcher.ask(lambda reader: count_claims(reader, new))
-    held = await _allocations(dispatcher, machines, since_ms, until_ms)
-    body = await asyncio.to_thread(
-        lambda: _page(divide(machines.values(), held, by=by, since_ms=since_ms, until_ms=until_ms), by, limit)
-    )
-    if by == "job":
-        await dispatcher.ask(partial(_add_names, body["rows"]))
-    warnings += _missing_attempts(claims, held)
-    since, until = since_ms / 1000, until_ms / 1000
-    report: CostReport = {"since": since, "until": until, "by": by, **body, "warnings": warnings, "as_of": as_of}
-    return answer(request, report, as_of=as_of)
+    async with turn(request):
+        until_ms = dispatcher.now_ms()
+        since_ms = until_ms - days * 24 * HOUR_MS
+        machines, warnings = await _machines(dispatcher, since_ms, until_ms)
+        new = [name for name, machine in machines.items() if machine.requested_ms >= since_ms]
+        claims = await dispatcher.ask(lambda reader: count_claims(reader, new))
+        held = await _allocations(dispatcher, machines, since_ms, until_ms)
+        body = await asyncio.to_thread(
+            lambda: _page(divide(machines.values(), held, by=by, since_ms=since_ms, until_ms=until_ms), by, limit)
+        )
+        if by == "job":
+            await dispatcher.ask(partial(_add_names, body["rows"]))
+        warnings += _missing_attempts(claims, held)
+        since, until = since_ms / 1000, until_ms / 1000
+        report: CostReport = {"since": since, "until": until, "by": by, **body, "warnings": warnings, "as_of": as_of}
+        return answer(request, report, as_of=as_of)
 
 
 async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tuple[dict[str, RentedMachine], list[str]]:

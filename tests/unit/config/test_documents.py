@@ -92,14 +92,40 @@ def test_yaml_error_has_its_line_and_a_hint(text: str, line: int, sentence: str)
     assert error.value.at("jobs.yaml").startswith(f"jobs.yaml:{line}: ")
 
 
-def test_billion_laughs_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(documents, "MOST_REPEATED", 1_000)
-    laughs = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n"
-    laughs += "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 10))
-    with pytest.raises(Unreadable, match="by its anchors"):
-        parse(laughs)
-    with pytest.raises(Unreadable, match="by its anchors"):  # nested values of the anchor count too
-        parse(f"a: &a [[{'x, ' * 300}]]\nb: [*a, *a, *a, *a]")
+LAUGHS = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n" + "".join(
+    f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 10)
+)
+MERGES = "a0: &a0 {k: v}\n" + "".join(f"a{n}: &a{n} {{<<: [*a{n - 1}, *a{n - 1}]}}\n" for n in range(1, 20))
+LONG = f"a: &a {'x' * 100_000}\n"
+
+
+@pytest.mark.parametrize("read", [parse, documents.parse_standard])
+@pytest.mark.parametrize(
+    ("text", "sentence"),
+    [
+        pytest.param(LAUGHS, "100,000 values by its anchors", id="lists"),
+        pytest.param(f"a: &a [[{'x, ' * 300}]]\nb: [{'*a, ' * 400}]", "values by its anchors", id="nested"),
+        pytest.param(MERGES, "values by its anchors", id="merges"),
+        pytest.param(f"a: &a [{'{}, ' * 400}]\nb: [{'{<<: *a}, ' * 400}]", "values by its anchors", id="empty-merges"),
+        pytest.param(f"{LONG}b: [{'*a, ' * 200}]", "16 MiB of text by its anchors", id="text"),
+        pytest.param(f"{LONG}b: &b [*a]\nc: [{'*b, ' * 200}]", "16 MiB of text", id="text-in-list"),
+        pytest.param(f"{LONG}b: [{'{*a : 1}, ' * 200}]", "16 MiB of text", id="keys"),
+        pytest.param("[" * 100_000 + "]" * 100_000, "deep|depth", id="brackets"),  # a new libyaml has its own limit
+        pytest.param("- " * 100_000, "64 levels deep", id="dashes"),
+    ],
+)
+def test_small_text_that_stands_for_much_is_rejected(read, text: str, sentence: str) -> None:
+    with pytest.raises(Unreadable, match=sentence):
+        read(text)
+
+
+def test_standard_value_has_the_types_and_aliases_of_standard_yaml() -> None:
+    text = "a: &a {quiet: no, mode: 0400}\nb: {<<: *a, mode: 1, mode: 2}\nc: [*a]"
+    first = {"quiet": False, "mode": 256}
+    assert documents.parse_standard(text) == {"a": first, "b": {"quiet": False, "mode": 2}, "c": [first]}
+    assert documents.parse_standard("") is None
+    with pytest.raises(Unreadable, match="is not YAML"):
+        documents.parse_standard("2027-13-01")
 
 
 def test_depth_limit_counts_aliases() -> None:

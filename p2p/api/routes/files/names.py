@@ -30,6 +30,7 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, Json, Relayed, fresh, integer, operation, string
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
+from p2p.api.server.turns import turn
 from p2p.system import disk_space
 
 routes = Routes(tag="files")
@@ -117,9 +118,10 @@ async def listing(request: web.Request) -> Json[FileList]:
     node_context = context(request)
     as_of = await node_context.read_point(request)
     prefix, after, limit = PREFIX.of(request) or "", AFTER.of(request) or "", LIMIT.of(request)
-    found = await node_context.dispatcher.ask(
-        lambda reader: reader.files.newest(prefix=prefix, after=after, limit=limit)
-    )
+    async with turn(request, limit):
+        found = await node_context.dispatcher.ask(
+            lambda reader: reader.files.newest(prefix=prefix, after=after, limit=limit)
+        )
     return answer(request, {"files": await shown(node_context, found), "as_of": as_of}, as_of=as_of)
 
 
@@ -137,7 +139,8 @@ async def one(request: web.Request) -> Json[FileVersions]:
         withdrawn = await node_context.dispatcher.ask(lambda reader: reader.files.withdrawn(wanted.name))
         if not withdrawn:
             await find_version(node_context, wanted)
-        found, cursor = await _page(node_context, wanted.name, CURSOR.of(request), VERSION_LIMIT.of(request))
+        async with turn(request, VERSION_LIMIT.of(request)):
+            found, cursor = await _page(node_context, wanted.name, CURSOR.of(request), VERSION_LIMIT.of(request))
     versions = await shown(node_context, found)
     body: FileVersions = {"name": wanted.name, "versions": versions, "cursor": cursor, "as_of": as_of}
     if withdrawn:

@@ -30,6 +30,7 @@ from p2p.api.routes.jobs.logs import JOB, find_job, id_in_path
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, Header, Json, flag, integer, operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
+from p2p.api.server.turns import turn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.results import snapshot_of
 from p2p.transfer.tree import Entry, Tree
@@ -134,19 +135,20 @@ async def listing(request: web.Request) -> Json[JobFiles]:
     if chosen is not None:
         entries = (await _tree(node_context, chosen["root"])).entries
     if entries and WRITTEN.of(request):
-        entries = await _written(node_context, job, entries)
+        entries = await _written(request, job, entries)
     after, limit = AFTER.of(request), LIMIT.of(request)
-    body: JobFiles = {
-        "job": job["id"],
-        "left": [{**output, "nodes": nodes.get(output["root"], [])} for output in left],
-        "attempt": chosen["attempt"] if chosen else None,
-        "rank": chosen["rank"] if chosen else None,
-        "snapshot": {**snapshot, "nodes": nodes.get(snapshot["root"], [])} if snapshot else None,
-        "files": [_shown(job["id"], chosen, entry) for entry in entries[after : after + limit]] if chosen else [],
-        "total": len(entries),
-        "more": after + limit < len(entries),
-    }
-    return answer(request, body)
+    async with turn(request, min(limit, len(entries))):
+        body: JobFiles = {
+            "job": job["id"],
+            "left": [{**output, "nodes": nodes.get(output["root"], [])} for output in left],
+            "attempt": chosen["attempt"] if chosen else None,
+            "rank": chosen["rank"] if chosen else None,
+            "snapshot": {**snapshot, "nodes": nodes.get(snapshot["root"], [])} if snapshot else None,
+            "files": [_shown(job["id"], chosen, entry) for entry in entries[after : after + limit]] if chosen else [],
+            "total": len(entries),
+            "more": after + limit < len(entries),
+        }
+        return answer(request, body)
 
 
 @routes.get(r"/jobs/{id}/files/{path:[\s\S]+}", Policy(MEMBER, LOCAL, held=True))  # a name may contain newlines
@@ -264,13 +266,14 @@ async def _tree(node_context: Context, root: str) -> Tree:
         raise Refused(404, f"no node that can be reached has these files: {error}", field="id") from None
 
 
-async def _written(node_context: Context, job: AnyRecord, entries: Sequence[Entry]) -> list[Entry]:
+async def _written(request: web.Request, job: AnyRecord, entries: Sequence[Entry]) -> list[Entry]:
     """The entries that differ from the job's working directory, or all of them if no node has that any more."""
     uploaded: Sequence[Entry] = ()
     if root := job.get("working_dir"):
         with suppress(Unavailable):
-            uploaded = (await node_context.files.listed_anywhere(root)).entries
-    return await asyncio.to_thread(changed_entries, entries, uploaded, job.get("cwd") or ".")
+            uploaded = (await context(request).files.listed_anywhere(root)).entries
+    async with turn(request, len(entries) + len(uploaded), line="written"):
+        return await asyncio.to_thread(changed_entries, entries, uploaded, job.get("cwd") or ".")
 
 
 def changed_entries(entries: Sequence[Entry], uploaded: Sequence[Entry], cwd: str) -> list[Entry]:

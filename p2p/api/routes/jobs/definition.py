@@ -25,6 +25,7 @@ from p2p.api.server.context import Context, answer, context, idempotency_key
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import KEY, TEXT, DeclaredAnswer, Header, Json, flag, integer, operation
 from p2p.api.server.policy import ADMIN, Policy, Routes
+from p2p.api.server.turns import turn
 from p2p.transfer.download import Unavailable
 
 routes = Routes()
@@ -115,6 +116,7 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
     """Validates a jobs.yaml, and makes it the cluster's definition of its kinds, schedules and loops. With
     `Content-Type: application/octet-stream`, the body is the file itself, or a tar archive of `jobs.yaml` and the
     folders that it names. An archive may use gzip, and has at most 16 MiB, or 128 MiB and 20,000 files unpacked.
+    With a copy of the target of each link, its folders have at most 1 GiB and 100,000 files in all.
     Its folders are taken as they were packed, whatever git ignores, and `warnings` names all that is left out.
     Repeating a request changes nothing."""
     node = context(request)
@@ -191,7 +193,8 @@ async def _from_bytes(request: web.Request) -> tuple[Kinds, list[str]]:
         sender = Sender(address=lambda: node.files.peers.own(), info=lambda text: None, warn=warnings.append)  # noqa: PLW0108
         return definition_files.read(raw, sender)
 
-    return await asyncio.to_thread(read), warnings
+    async with turn(request):
+        return await asyncio.to_thread(read), warnings
 
 
 async def _from_json(request: web.Request) -> Kinds:
@@ -201,7 +204,8 @@ async def _from_json(request: web.Request) -> Kinds:
         hint = f"a file or an archive needs Content-Type: {BYTES}"
         raise ProblemError(problem.status, f"{problem.detail}; {hint}", field=problem.field) from None
     try:
-        kinds = await asyncio.to_thread(Kinds.parse, body.text)
+        async with turn(request):
+            kinds = await asyncio.to_thread(Kinds.parse, body.text)
     except InvalidInput as error:
         raise InvalidInput("text", str(error)) from None
     return kinds.with_folders({name: folder.model_dump(exclude_unset=True) for name, folder in body.folders.items()})

@@ -53,6 +53,7 @@ from p2p.api.server.operation import (
     string,
 )
 from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
+from p2p.api.server.turns import turn
 
 routes = Routes(tag="jobs")
 
@@ -219,14 +220,15 @@ async def listing(request: web.Request) -> Json[JobPage]:
     text = CONTAINS.of(request)
     if text is not None:
         check_text("q", text, most=MAX_TEXT)
-    page = await context(request).operations.jobs(
-        filters=await _filters(request),
-        limit=LIMIT.of(request),
-        before=CURSOR.of(request),
-        array=ARRAY.of(request),
-        text=text,
-    )
-    return answer(request, {**page, "as_of": as_of}, as_of=as_of)
+    async with turn(request, LIMIT.of(request)):
+        page = await context(request).operations.jobs(
+            filters=await _filters(request),
+            limit=LIMIT.of(request),
+            before=CURSOR.of(request),
+            array=ARRAY.of(request),
+            text=text,
+        )
+        return answer(request, {**page, "as_of": as_of}, as_of=as_of)
 
 
 async def _ended(request: web.Request) -> Json[JobPage]:
@@ -244,7 +246,8 @@ async def _ended(request: web.Request) -> Json[JobPage]:
         nonlocal after
         as_of = await node_context.read_point(request)
         while True:
-            page = await node_context.operations.ended(after, limit, filters=filters, ids=ids)
+            async with turn(request, limit, line="ended"):
+                page = await node_context.operations.ended(after, limit, filters=filters, ids=ids)
             before, after = after, mark_of(page["cursor"] or "")
             if page["jobs"] or after == before:  # an empty page may still advance the cursor
                 return page, as_of
@@ -282,8 +285,9 @@ async def people_list(request: web.Request) -> Json[JobList]:
         after = place_of(cursor) if cursor is not None else FIRST
     except ValueError as error:
         raise InvalidInput("cursor", str(error)) from None
-    page = await context(request).operations.job_list(await _filters(request), LIMIT.of(request), after)
-    return answer(request, {**page, "as_of": as_of}, as_of=as_of)
+    async with turn(request, LIMIT.of(request)):
+        page = await context(request).operations.job_list(await _filters(request), LIMIT.of(request), after)
+        return answer(request, {**page, "as_of": as_of}, as_of=as_of)
 
 
 @routes.get("/job_ids", Policy(VIEWER))

@@ -26,6 +26,7 @@ from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, Json, flag, fresh, integer, operation, string
 from p2p.api.server.policy import VIEWER, Policy, Routes
+from p2p.api.server.turns import turn
 
 routes = Routes()
 
@@ -78,7 +79,16 @@ async def results(request: web.Request) -> Json[Results]:
         sort, desc=desc, metrics=ids_in(METRICS.of(request) or ""), most_metrics=MOST_METRICS.of(request)
     )
     as_of = await node_context.read_point(request)
-    spans, now_ms = await _spans(node_context, JOBS.of(request) or ""), node_context.dispatcher.now_ms()
+    spans = await _spans(node_context, JOBS.of(request) or "")
+    async with turn(request, _count_runs(spans)):
+        return await _tabulate(request, table, spans, as_of)
+
+
+async def _tabulate(
+    request: web.Request, table: ResultCollector, spans: list[JobNumberSpan], as_of: AsOf
+) -> Json[Results]:
+    node_context = context(request)
+    now_ms = node_context.dispatcher.now_ms()
     live, deleted, cut_short = node_context.dispatcher.reports.live_metrics(), 0, 0
     for span in spans:
         stored = await node_context.dispatcher.ask(partial(_read, span, now_ms, live))
@@ -114,6 +124,10 @@ def _display_order(page: ResultPage, spans: list[JobNumberSpan], *, are_named: b
     return for_display(names, objectives)
 
 
+def _count_runs(spans: list[JobNumberSpan]) -> int:
+    return sum(span.last - span.first + 1 for span in spans)
+
+
 def _read(span: JobNumberSpan, now_ms: int, live: dict[int, bytes], reader: QueueReader) -> StoredSpan:
     return reader.runs.stored(span, now_ms, live)
 
@@ -129,6 +143,6 @@ async def _spans(node_context: Context, text: str) -> list[JobNumberSpan]:
         spans = await node_context.dispatcher.ask(lambda reader: reader.runs.spans(ids))
     except KeyError as error:
         raise Refused(404, f"there is no job {error.args[0][:80]!r}", field="jobs") from None
-    if (total := sum(span.last - span.first + 1 for span in spans)) > MOST_RUNS:
+    if (total := _count_runs(spans)) > MOST_RUNS:
         raise InvalidInput("jobs", f"have {total:,} runs, but the limit is {MOST_RUNS:,}")
     return spans

@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import weakref
+from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
 
@@ -166,3 +168,13 @@ def test_part_ranges_round_trip_and_batches_cover_all_parts(wanted: set[int], si
 def test_invalid_part_ranges_are_rejected(text: str) -> None:
     with pytest.raises(BadParts):
         Parts(tree_of([file(b"a", LARGE), file(b"b", b"y"), file(b"c", b"z")])).parse(text)
+
+
+def test_threads_share_a_large_tree_while_it_is_in_use() -> None:
+    raw = tree_of(Entry(b"%040d" % number, stat.S_IFREG | 0o644, 0, b"") for number in range(2_000)).raw
+    with ThreadPoolExecutor(8) as threads:
+        trees = list(threads.map(decode, [raw] * 8))
+    assert len(set(map(id, trees))) == 1 and len(trees[0].entries) == 2_000
+    unused = weakref.ref(trees[0])
+    del trees
+    assert unused() is None

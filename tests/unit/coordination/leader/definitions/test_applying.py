@@ -203,3 +203,13 @@ async def test_leader_that_started_without_its_file_keeps_the_schedules_until_it
     assert "was invalid when the node started" in (await fleet.health())["message"]
     assert await fleet.applier.read_file_again() == []
     assert not await fleet.scheduler.rows()
+
+
+async def test_stored_definition_opens_although_its_aliases_exceed_the_limit_for_new_ones(fleet):
+    text = f"x-a: &a {'x' * 100_000}\nx-b: [{'*a,' * 200}]\nkinds: {{stored: {{command: [a]}}}}\n"
+    with pytest.raises(InvalidInput, match="by its anchors"):
+        await fleet.define(text)
+    fleet.apply(c.ChangeAccess(fleet.clock.now, changes_for(Applied(1, 0, None, text, {}), [], {}, replaced=None)))
+    await fleet.elect(numbered(7))
+    await fleet.dispatcher.definitions.refresh()
+    assert "stored" in fleet.dispatcher.kinds.names

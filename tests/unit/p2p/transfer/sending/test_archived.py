@@ -143,8 +143,28 @@ def test_working_dir_may_be_a_link_but_not_out_of_the_archive(tmp_path):
         as_job_gets(raw, tmp_path / "second", "away")
 
 
-def test_links_that_multiply_the_files_are_limited(tmp_path, monkeypatch):
-    monkeypatch.setattr(archive_links, "MAX_PATHS", 100)
-    write(tmp_path / "source", {f"{level}/{name}": Path(f"../{level + 1}") for level in range(8) for name in "ab"})
-    with pytest.raises(BadTree, match="more than 100 files"):
+def test_links_that_double_the_files_with_each_folder_are_rejected_early(tmp_path):
+    write(tmp_path / "source", {f"{level}/{name}": Path(f"../{level + 1}") for level in range(12) for name in "ab"})
+    with pytest.raises(BadTree, match="by more than 100 paths"):
         as_job_gets(pack(tmp_path / "source"), tmp_path, "0")
+    assert len(list((tmp_path / "node").rglob("*"))) < 1_000
+
+
+def test_chain_of_links_that_linux_would_not_follow_is_rejected(tmp_path):
+    write(tmp_path / "source", {f"{level}/a": Path(f"../{level + 1}") for level in range(45)})
+    with pytest.raises(BadTree, match="more than 40 links"):
+        as_job_gets(pack(tmp_path / "source"), tmp_path, "0")
+
+
+@pytest.mark.parametrize(
+    ("limit", "value"), [("MAX_PATHS", 5), ("MAX_BYTES", 15), ("MAX_IGNORE_BYTES", 15), ("MAX_LOOKUPS", 9)]
+)
+def test_working_directories_of_an_archive_share_its_limits(tmp_path, monkeypatch, limit, value):
+    monkeypatch.setattr(archive_links, limit, value)
+    shared = {"shared/rules": "#" * 10, "shared/.p2pignore": Path("rules")}
+    write(tmp_path / "source", shared | {"a/shared": Path("../shared"), "b/shared": Path("../shared")})
+    (scratch := tmp_path / "scratch").mkdir()
+    archive = UnpackedArchive(pack(tmp_path / "source"), scratch)
+    assert seen(archive.working_dir("a", archive.top / "jobs.yaml").top)["shared"].keys() == {"rules", ".p2pignore"}
+    with pytest.raises(BadTree, match="the folders of the archive have more than"):
+        archive.working_dir("b", archive.top / "jobs.yaml")

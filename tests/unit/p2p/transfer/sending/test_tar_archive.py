@@ -5,6 +5,7 @@ import io
 import os
 import subprocess
 import tarfile
+import tracemalloc
 
 import pytest
 
@@ -78,13 +79,46 @@ def test_file_replaces_a_link_of_its_name(top):
         (gzip.compress(archive_of(file("a")))[:-9], "cannot be unpacked"),
         (gzip.compress(bytes(1 << 17)), "more than"),
         (archive_of(*map(file, "abcd")), "more than"),
+        (archive_of(file("a/b/c/d")), "more than"),
         (archive_of(("pipe", tarfile.FIFOTYPE, "")), "neither a file"),
         (b"PK\x03\x04", "must be a tar file"),
     ],
-    ids=["cut", "cut-gzip", "bytes", "files", "pipe", "zip"],
+    ids=["cut", "cut-gzip", "bytes", "files", "folders", "pipe", "zip"],
 )
 def test_unusable_archive_is_rejected_with_its_cause(top, monkeypatch, raw, message):
     monkeypatch.setattr(tar_archive, "MAX_BYTES", 1 << 16)
     monkeypatch.setattr(tar_archive, "MAX_MEMBERS", 3)
     with pytest.raises(BadTree, match=message):
         tar_archive.unpack(raw, top)
+
+
+@pytest.mark.parametrize(
+    ("count", "own", "shared"),
+    [
+        (1, {"comment": "x" * (2 << 20)}, {}),
+        (30, {"comment": "x" * 100_000}, {}),
+        (1, {}, dict.fromkeys(map(str, range(200)), "x")),
+    ],
+    ids=["one", "many", "shared"],
+)
+def test_long_attributes_are_rejected(top, count, own, shared):
+    raw = io.BytesIO()
+    with tarfile.open(fileobj=raw, mode="w", pax_headers=shared) as archive:
+        for number in range(count):
+            member = tarfile.TarInfo(str(number))
+            member.pax_headers = own
+            archive.addfile(member)
+    with pytest.raises(BadTree, match="attributes of its files are too long"):
+        tar_archive.unpack(raw.getvalue(), top)
+
+
+def test_archive_is_not_unpacked_in_memory(tmp_path, top):
+    (tmp_path / "zeros").write_bytes(bytes(size := 32 << 20))
+    raw = subprocess.check_output(["tar", "cz", "zeros"], cwd=tmp_path)
+    tracemalloc.start()
+    try:
+        tar_archive.unpack(raw, top)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert (top / "zeros").stat().st_size == size and peak < size / 4
