@@ -24,7 +24,8 @@ MAX_COPIES = 100  # of one folder in one working directory; it is copied once fo
 # For all working directories of an archive together:
 MAX_PATHS = 100_000
 MAX_BYTES = 1 << 30
-MAX_IGNORE_BYTES = 1 << 20  # each line becomes a regular expression
+MAX_IGNORE_BYTES = 1 << 20
+MAX_IGNORE_LINES = 30_000  # each becomes a regular expression
 MAX_LOOKUPS = 500_000  # of the names in the targets of links
 
 
@@ -49,6 +50,7 @@ class Budget:
         self.paths = Allowance(MAX_PATHS, f"{MAX_PATHS:,} files")
         self.bytes = Allowance(MAX_BYTES, f"{MAX_BYTES >> 20:,} MiB")
         self.ignore_bytes = Allowance(MAX_IGNORE_BYTES, f"{MAX_IGNORE_BYTES >> 20} MiB of ignore files")
+        self.ignore_lines = Allowance(MAX_IGNORE_LINES, f"{MAX_IGNORE_LINES:,} lines of ignore files")
         self.lookups = Allowance(MAX_LOOKUPS, f"{MAX_LOOKUPS:,} names in the paths that links lead through")
 
 
@@ -117,6 +119,7 @@ class _Copier:
         for place in self._copy.origins:
             if posixpath.basename(place) in (OWN, GITS) and (file := self._copy.top / place).is_file():
                 self._budget.ignore_bytes.spend(file.stat().st_size)
+                self._budget.ignore_lines.spend(len(file.read_bytes().splitlines()))
         return self._copy
 
     def _add(self, part: _Part, around: tuple[_Part, ...]) -> None:

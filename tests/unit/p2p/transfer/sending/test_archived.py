@@ -157,7 +157,8 @@ def test_chain_of_links_that_linux_would_not_follow_is_rejected(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("limit", "value"), [("MAX_PATHS", 5), ("MAX_BYTES", 15), ("MAX_IGNORE_BYTES", 15), ("MAX_LOOKUPS", 9)]
+    ("limit", "value"),
+    [("MAX_PATHS", 5), ("MAX_BYTES", 15), ("MAX_IGNORE_BYTES", 15), ("MAX_IGNORE_LINES", 1), ("MAX_LOOKUPS", 9)],
 )
 def test_working_directories_of_an_archive_share_its_limits(tmp_path, monkeypatch, limit, value):
     monkeypatch.setattr(archive_links, limit, value)
