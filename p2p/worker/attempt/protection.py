@@ -12,6 +12,7 @@ from statistics import median_high
 from coordination.leader.leases import SaveReport
 
 RECENT_SAVES = 5  # from which the usual size and interval are taken
+KEPT_SAVES = 1_000  # a service may save every second for weeks
 
 
 class Protection:
@@ -20,6 +21,7 @@ class Protection:
     def __init__(self) -> None:
         self.short_of_disk = ""  # a message, while the disks of this or other nodes keep a snapshot from being kept
         self._saves: list[tuple[float, int]] = []  # times, and the bytes of new files
+        self._save_count = 0
         self._recorded_at = self._copied_at = -math.inf  # `_copied_at`: when the last copy of a save began
         self._copy_seconds, self._sending_since = 0.0, -math.inf
         self._captured_at = -math.inf  # of the last snapshot whose flaws concern no recent save
@@ -27,6 +29,8 @@ class Protection:
 
     def note_save(self, at: float, size: int) -> None:
         self._saves.append((at, size))
+        self._save_count += 1
+        del self._saves[:-KEPT_SAVES]
 
     @contextmanager
     def sending(self) -> Iterator[None]:
@@ -66,4 +70,4 @@ class Protection:
         size = median_high([size for _, size in recent] or [0])
         every = median_high([later - at for (at, _), (later, _) in pairwise(recent)] or [0.0])
         timing = every, max(so_far, self._copy_seconds), so_far > self._copy_seconds, notice_seconds
-        return SaveReport(job, attempt, len(self._saves), unrecorded, size, *timing, self.short_of_disk)
+        return SaveReport(job, attempt, self._save_count, unrecorded, size, *timing, self.short_of_disk)

@@ -15,6 +15,8 @@ from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.restore import Contents
 
+MOST_DELETED = 1_000  # paths that are remembered after they have left the snapshots; a service deletes without end
+
 
 class ResultFiles:
     """Finds the results that one attempt has added to its files."""
@@ -27,14 +29,18 @@ class ResultFiles:
 
     def note_written(self, entries: Iterable[Entry]) -> None:
         """Call this for each snapshot, with the files that the attempt has written to. Blocks."""
-        job = self._activity.places.job
+        job, present = self._activity.places.job, set()
         for entry in entries:
+            present.add(entry.path)
             self._first_sizes.setdefault(entry.path, entry.size)
             old = self._restored.entries.get(entry.path)
             if old is None or not old.size or old.content == entry.content or entry.path in self._is_extended:
                 continue
             has_grown = entry.size > old.size and names.may_be_results(entry.path)
             self._is_extended[entry.path] = has_grown and job.act(self._has_last_chunk, old)
+        if len(self._first_sizes) > len(present) + len(self._restored.entries) + MOST_DELETED:
+            kept = self._first_sizes.keys() & {*present, *self._restored.entries}
+            self._first_sizes = {path: self._first_sizes[path] for path in kept}
 
     def _has_last_chunk(self, old: Entry) -> bool:
         last = count_chunks(old.size) - 1
