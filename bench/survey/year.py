@@ -94,7 +94,7 @@ class Year:
         else:
             jobs = [self._single_job(number, job, user) for job in range(BATCH_JOBS)]
         self._apply([replace(self._array, at_ms=at_ms, jobs=tuple(jobs), key="", ask="")])
-        while pending := self._state._run("SELECT id, seq FROM jobs WHERE state = 'pending'").fetchall():
+        while pending := self._pending():
             commands: list[c.Command] = []
             for turn, at in enumerate(range(0, len(pending), JOBS_PER_LOG)):
                 holders = [self._nodes[(turn + offset) % len(self._nodes)] for offset in (0, 1)]
@@ -104,6 +104,9 @@ class Year:
                 self.ran[holders[0]] += ran if is_array else ()
             self._apply(commands)
         self._apply(self._traces(number, user, machine, at_ms, self._state.now_ms))
+
+    def _pending(self) -> list[Any]:
+        return self._state._run("SELECT id, seq FROM jobs WHERE state = 'pending'").fetchall()
 
     def _single_job(self, batch: int, number: int, user: str) -> c.NewJob:
         job = self._single.jobs[0]
