@@ -3,10 +3,10 @@
 An array runs a script from an uploaded folder. Each job prints a line and writes 2 kB to a declared output. A second
 array runs ``true`` without files. The array ``lone`` has files and runs one job at a time, so that they share no work.
 The CPU time is that of the nodes and their runners, without the jobs and the client.
-With commits, their builds take turns with this one. With --tls, so does this build with a token, which implies TLS.
+With commits, their builds take turns with this one. With --tls, every build has a token and TLS.
 
 Usage: python -m bench.file_jobs [--jobs N] [--rounds N] [--only files|plain|lone] [--cordon-leader] [--tls]
-                                 [COMMIT ...]
+                                 [--one-node] [COMMIT ...]
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import argparse
 import compileall
 import os
 import secrets
+import ssl
 import subprocess
 import sys
 import time
@@ -26,6 +27,7 @@ from typing import NamedTuple
 
 from bench.harness import ROOT, client_environment, new_folder, report
 from bench.peers import file_tasks
+from tests.support.certificates import Authority
 from tests.support.nodes import ClusterProcesses, NodeProcess, runner_and_jobs
 from tests.support.platforms.builds import unpacked
 
@@ -41,7 +43,6 @@ JOBS = 600
 WARM_UP_JOBS = 48
 SETTLE_SECONDS = 2.0  # logs and reports follow the last result
 THIS_BUILD = "this build"
-WITH_TLS = "this build with TLS"
 
 
 class Cost(NamedTuple):
@@ -59,19 +60,30 @@ class Cost(NamedTuple):
 
 
 @contextmanager
-def three_nodes(tree: Path = ROOT, prefix: Sequence[str] = (), *, tls: bool = False) -> Iterator[ClusterProcesses]:
-    """Three voters with default settings, which run the checkout `tree`. See `NodeProcess` for `prefix`."""
+def three_nodes(
+    tree: Path = ROOT, prefix: Sequence[str] = (), *, count: int = 3, tls: bool = False
+) -> Iterator[ClusterProcesses]:
+    """Voters with default settings, which run the checkout `tree`. See `NodeProcess` for `prefix`."""
     for package in PACKAGES:
         compileall.compile_dir(tree / package, quiet=2)
-    with ClusterProcesses(new_folder(), 3, flags=["--no-populate"], settings={}) as cluster:
+    with ClusterProcesses(new_folder(), count, flags=["--no-populate"], settings={}) as cluster:
         if tls:
-            cluster.use_token(secrets.token_hex(32))
+            _use_tls(cluster)
         for node in cluster.all:
             node.program = tree / "scripts/p2p_orchestrator.py"
             node.prefix = list(prefix)
             if tree != ROOT:
                 node.environment["PYTHONPATH"] = str(tree)
-        yield cluster.start(voters=3)
+        yield cluster.start(voters=count)
+
+
+def _use_tls(cluster: ClusterProcesses) -> None:
+    """Gives the nodes certificate files, because a token alone does not turn on TLS in 0.6.0."""
+    cluster.use_token(secrets.token_hex(32))
+    authority = Authority(cluster.folder)
+    for node in cluster.all:
+        node.flags += authority.flags(node.node_id)
+        node.tls = ssl.create_default_context(cafile=authority.ca)
 
 
 def run_array(cluster: ClusterProcesses, kind: str, jobs: int) -> None:
@@ -84,7 +96,7 @@ def run_array(cluster: ClusterProcesses, kind: str, jobs: int) -> None:
     command = [*client, "submit", "--wait", "--cpus", "0.25", "--array", indexes, *ARRAYS[kind]]
     environment = client_environment() | {"GIT_CEILING_DIRECTORIES": str(cluster.folder)}
     if cluster.token:
-        environment["RINGRIFT_CLUSTER_AUTH_TOKEN"] = cluster.token
+        environment |= {"RINGRIFT_CLUSTER_AUTH_TOKEN": cluster.token, "P2P_TLS_CA": str(cluster.folder / "ca.pem")}
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         raise SystemExit(f"the array did not complete:\n{done.stdout}{done.stderr}")
@@ -131,10 +143,10 @@ def measure(cluster: ClusterProcesses, kind: str, jobs: int = JOBS) -> Cost:
 
 
 def one_round(
-    tree: Path, kinds: Sequence[str], jobs: int, *, cordons_leader: bool = False, tls: bool = False
+    tree: Path, kinds: Sequence[str], jobs: int, *, nodes: int = 3, cordons_leader: bool = False, tls: bool = False
 ) -> dict[str, Cost]:
     costs = {}
-    with three_nodes(tree, tls=tls) as cluster:
+    with three_nodes(tree, count=nodes, tls=tls) as cluster:
         if cordons_leader:
             leader = cluster.leader()
             status, response = leader.request("POST", f"/nodes/{leader.node_id}/cordon")
@@ -152,16 +164,20 @@ def main() -> None:
     flags.add_argument("--rounds", type=int, default=1, help="turns of each build; the figures are medians")
     flags.add_argument("--only", choices=ARRAYS, help="the one array to run")
     flags.add_argument("--cordon-leader", action="store_true", help="run no jobs on the leader, to show its own cost")
-    flags.add_argument("--tls", action="store_true", help="also run this build with a token")
+    flags.add_argument("--tls", action="store_true", help="give every build a token and TLS")
+    flags.add_argument("--one-node", action="store_true", help="run one node, which keeps the only copy")
     options = flags.parse_args()
     kinds = [options.only] if options.only else ["plain", "files"]
     trees = {commit: new_folder() for commit in options.commits}
     if missing := [commit for commit, tree in trees.items() if not unpacked(commit, tree)]:
         flags.error(f"this clone does not have {', '.join(missing)}")
-    trees |= dict.fromkeys([THIS_BUILD, WITH_TLS] if options.tls else [THIS_BUILD], ROOT)
+    trees[THIS_BUILD] = ROOT
+    nodes = 1 if options.one_node else 3
     rounds = [
         {
-            build: one_round(tree, kinds, options.jobs, cordons_leader=options.cordon_leader, tls=build == WITH_TLS)
+            build: one_round(
+                tree, kinds, options.jobs, nodes=nodes, cordons_leader=options.cordon_leader, tls=options.tls
+            )
             for build, tree in trees.items()
         }
         for _ in range(options.rounds)
@@ -175,7 +191,8 @@ def main() -> None:
                 (f"{kind}, against {commit}", f"{costs[THIS_BUILD].cpu_ms / costs[commit].cpu_ms:.2f} of its CPU time")
             )
         figures[kind] = {build: cost._asdict() for build, cost in costs.items()}
-    report(f"An array of {options.jobs} on three nodes, per job", rows, {"bench": "file_jobs", **figures})
+    where = "one node" if options.one_node else "three nodes"
+    report(f"An array of {options.jobs} on {where}, per job", rows, {"bench": "file_jobs", **figures})
 
 
 def _median(costs: Sequence[Cost]) -> Cost:
