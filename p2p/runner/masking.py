@@ -13,6 +13,7 @@ import select
 import signal
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from time import monotonic
 from urllib.parse import quote, unquote
 
 MASK = b"***"
@@ -108,6 +109,10 @@ class MaskedStream:
         self._mask, self._held = mask, b""
         self._covered = 0  # this many of the held bytes are part of a value whose mask has been returned
 
+    @property
+    def holds_back(self) -> bool:
+        return bool(self._held)
+
     def feed(self, data: bytes) -> bytes:
         data = self._held + data
         return self._release(data, self._mask.undecided(data))
@@ -136,15 +141,26 @@ def mask_of_job(env: Mapping[str, str]) -> Mask:
     return Mask(env.get(word.partition("=")[0], "") for word in ["P2P_TOKEN", *env.get("P2P_SECRETS", "").split(",")])
 
 
-def pump(mask: Mask, pipes: Sequence[tuple[int, int]], control: int | None = None) -> None:
+def pump(
+    mask: Mask, pipes: Sequence[tuple[int, int]], control: int | None = None, *, until: float | None = None
+) -> list[tuple[int, int]]:
     """Copies from each pipe to its file through the mask, until all pipes are closed. A byte on `control` means that
-    the job has finished: what is in the pipes is then copied, even if some foreign process still holds them open."""
+    the job has finished: what is in the pipes is then copied, even if some foreign process still holds them open.
+
+    From the monotonic time `until` on, returns the open pipes as soon as no bytes are held back. Another pump can then
+    continue, because no value is split between the two.
+    """
     streams = {source: (MaskedStream(mask), target) for source, target in pipes}
     poll, finished = select.poll(), False
     for handle in [*streams, *([] if control is None else [control])]:
         poll.register(handle, select.POLLIN)
     while streams:
-        ready = [handle for handle, _ in poll.poll(0 if finished else None)]
+        wait_ms = 0.0 if finished else None
+        if until is not None and not finished and not any(stream.holds_back for stream, _ in streams.values()):
+            wait_ms = (until - monotonic()) * 1000
+            if wait_ms <= 0:
+                break
+        ready = [handle for handle, _ in poll.poll(wait_ms)]
         if control is not None and control in ready:
             poll.unregister(control)
             finished, control = _has_finished(control), None
@@ -157,6 +173,7 @@ def pump(mask: Mask, pipes: Sequence[tuple[int, int]], control: int | None = Non
             if is_last:
                 poll.unregister(source)
                 del streams[source]
+    return [(source, target) for source, (_, target) in streams.items()]
 
 
 def _has_finished(control: int) -> bool:

@@ -7,11 +7,12 @@ import random
 import re
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
 
-from p2p.runner import masking
+from p2p.runner import masker, masking
 from p2p.runner.linux import processes
 from p2p.runner.masking import Mask, MaskedStream
 from tests.support.nodes import wait_until
@@ -67,6 +68,38 @@ def test_json_stays_valid():
     assert json.loads(masked) == {"n": 12345678, "***": ["a *** b", "***"]}
 
 
+def test_young_job_is_masked_without_a_process(tmp_path, monkeypatch):
+    started, log, copied = [], tmp_path / "log", threading.Event()
+    monkeypatch.setattr(masker, "FIRST_SECONDS", 3600.0)
+    monkeypatch.setattr(masker.Masker, "_run_process", started.append)
+    (pipe,) = (its_masker := masker.Masker([VALUE])).start([str(log)])
+    os.write(pipe, f"a {VALUE}\n".encode())
+    wait_until(lambda: log.read_bytes() == b"a ***\n")
+    its_masker.finish(copied.set)
+    wait_until(copied.is_set)
+    os.close(pipe)
+    assert not started
+
+
+def test_value_that_is_half_written_when_the_process_is_due_is_masked(tmp_path, monkeypatch):
+    source, end = os.pipe()
+    os.write(end, f"a {VALUE[:9]}".encode())
+    pieces = [f"{VALUE[9:]}\n".encode()]
+
+    def write(target, data, *_):
+        os.write(target, data)
+        monkeypatch.setattr(masking, "monotonic", lambda: 2.0)
+        os.write(end, pieces.pop() if pieces else b"for the process")
+
+    monkeypatch.setattr(masking, "monotonic", lambda: 0.0)
+    monkeypatch.setattr(masking, "_write", write)
+    with os.fdopen(source, "rb", 0) as rest, os.fdopen(end, "wb"), (tmp_path / "log").open("wb") as log:
+        pipes = [(source, log.fileno())]
+        assert masking.pump(Mask([VALUE]), pipes, until=1.0) == pipes
+        assert rest.read(100) == b"for the process"
+    assert (tmp_path / "log").read_bytes() == b"a ***\n"
+
+
 async def start(node, script, **more):
     await node.connect()
     spec = node.spec("j", script, secrets=[VALUE], **more)
@@ -86,6 +119,14 @@ def masking_process(runner: int) -> int:
 
     wait_until(found)
     return found()
+
+
+def working_masking_process(node, spec) -> int:
+    """Lets the job pass its first ``read`` once only that process can copy its next line."""
+    pid = masking_process(node.client.runner_pid)
+    Path(spec.directory, "e").write_text("\n")
+    wait_until(lambda: node.stream(spec).endswith(b"\n"))
+    return pid
 
 
 async def test_value_reaches_the_job_but_no_file_or_report(node):
@@ -112,23 +153,23 @@ async def test_job_that_kills_its_process_group_loses_no_output(node):
 
 
 async def test_runner_takes_over_when_the_masking_process_dies(node):
-    spec = await start(node, "mkfifo f; echo a $S; read x <f; echo b $S")
+    spec = await start(node, "mkfifo e f; printf a; read x <e; echo '' $S; read x <f; echo b $S")
     await node.reported("j", "running")
-    wait_until(lambda: node.stream(spec) == b"a ***\n")
-    os.kill(masking_process(node.client.runner_pid), signal.SIGKILL)
+    wait_until(lambda: node.stream(spec) == b"a")
+    os.kill(working_masking_process(node, spec), signal.SIGKILL)
     Path(spec.directory, "f").write_text("\n")
     assert (await node.exited("j")).exit_code == 0
     assert node.stream(spec) == b"a ***\nb ***\n"
 
 
 async def test_masking_continues_when_the_runner_dies(node):
-    spec = await start(node, "mkfifo f; echo a $S; read x <f; echo b $S")
+    spec = await start(node, "mkfifo e f; printf a; read x <e; echo '' $S; read x <f; echo b $S")
     await node.reported("j", "running")
-    wait_until(lambda: node.stream(spec) == b"a ***\n")
-    masker = masking_process(node.client.runner_pid)
+    wait_until(lambda: node.stream(spec) == b"a")
+    process = working_masking_process(node, spec)
     await node.kill_runner()
     Path(spec.directory, "f").write_text("\n")
-    await node.gone(masker)
+    await node.gone(process)
     assert node.stream(spec) == b"a ***\nb ***\n"
 
 
@@ -139,12 +180,13 @@ async def test_missing_program_fails_like_any_other(node):
 
 async def test_piped_logs_are_not_truncated_and_outlive_the_runner(node):
     await node.connect()
-    spec = node.spec("j", "mkfifo f; echo a; read x <f; echo b >/dev/stdout", piped_logs=True)
+    script = "mkfifo e f; printf a; read x <e; echo; read x <f; echo b >/dev/stdout"
+    spec = node.spec("j", script, piped_logs=True)
     await node.client.start([spec])
     await node.reported("j", "running")
-    wait_until(lambda: node.stream(spec) == b"a\n")
-    masker = masking_process(node.client.runner_pid)
+    wait_until(lambda: node.stream(spec) == b"a")
+    process = working_masking_process(node, spec)
     await node.kill_runner()
     Path(spec.directory, "f").write_text("\n")
-    await node.gone(masker)
+    await node.gone(process)
     assert node.stream(spec) == b"a\nb\n"
