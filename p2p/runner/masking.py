@@ -23,6 +23,7 @@ READ_BYTES = 1 << 20
 RETRY_MS = 200  # between attempts to write to a full disk
 DONE = b"."
 _JSON_STRING = re.compile(rb'"[^"\\\n]*(?:\\.[^"\\\n]*)*+"?')
+_NEVER_QUOTED = re.compile(r"[A-Za-z0-9_.-]*")
 _URL_PASSWORD = re.compile(r"://[^/@\s:]*:([^/\s]+)@")
 
 
@@ -36,6 +37,9 @@ def _parts(value: str) -> Iterator[str]:
 
 def _spellings(text: str) -> Iterator[str]:
     """A text as shells (``set -x``, ``export -p``), JSON, Python's ``repr`` and URLs quote it."""
+    if _NEVER_QUOTED.fullmatch(text):  # such as every job's credential
+        yield text
+        return
     yield from (text, text.replace("'", "'\\''"), text.replace("'", "'\"'\"'"), re.sub(r'([\\"$`])', r"\\\1", text))
     yield from (json.dumps(text)[1:-1], json.dumps(text, ensure_ascii=False)[1:-1], repr(text)[1:-1])
     yield quote(text, safe="", errors="replace")

@@ -28,6 +28,12 @@ def digest_of(data: bytes | bytearray | memoryview) -> bytes:
     return blake3(data).digest()
 
 
+def hash_bytes(data: bytes | memoryview) -> bytes:
+    """The concatenated chunk digests of a file's content."""
+    view = memoryview(data)
+    return b"".join([digest_of(view[at : at + CHUNK_BYTES]) for at in range(0, len(view), CHUNK_BYTES)])
+
+
 def object_id(chunks: bytes) -> str:
     """A file's id, from its concatenated chunk digests."""
     if len(chunks) == DIGEST_BYTES:

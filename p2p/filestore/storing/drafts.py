@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file, object_id
+from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_bytes, hash_file, object_id
 from p2p.transfer.holes import LEAST_BYTES, copy_file, write_end
 from p2p.transfer.incoming import BadPart, Missing
 from p2p.transfer.tree import Tree
@@ -60,14 +60,10 @@ class TreeDrafts:
                 copy_file(content, path)
             if not _has_content(path, id, size):
                 raise BadPart(f"{content} changed while it was being stored")
-        elif len(content) == size and _id_of(memoryview(content)) == id:
+        elif len(content) == size and object_id(hash_bytes(content)) == id:
             _write(path, content)
         else:
             raise BadPart(f"the content {id[:12]} arrived damaged")
-
-
-def _id_of(data: memoryview) -> str:
-    return object_id(b"".join([digest_of(data[at : at + CHUNK_BYTES]) for at in range(0, len(data), CHUNK_BYTES)]))
 
 
 def _write(path: str, data: bytes | memoryview) -> None:

@@ -13,7 +13,16 @@ from pathlib import Path
 
 from p2p.filestore.storing.objects import ObjectFiles
 from p2p.runner.confinement.behalf import by_node
-from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_to_copy, hash_file, read_sparse
+from p2p.transfer.content import (
+    CHUNK_BYTES,
+    chunk_length,
+    digest_of,
+    digests_to_copy,
+    hash_bytes,
+    hash_file,
+    read_fully,
+    read_sparse,
+)
 from p2p.transfer.durable import write_behind
 from p2p.transfer.holes import LEAST_BYTES, write_end, write_fully, write_sparse
 from p2p.transfer.incoming import Missing
@@ -48,14 +57,30 @@ class ObjectCopier:
                 if not (
                     _is_intact(source, entry) if is_cloned else _copy(source, place.offset if place else 0, into, entry)
                 ):
-                    by_node(self._lose, [entry.object])
-                    raise Missing(f"the content {entry.object[:12]} is damaged on this disk")
+                    raise self._damaged(entry)
                 os.fchmod(into, entry.mode & 0o777)
             finally:
                 os.close(into)
         finally:
             if source >= 0:
                 os.close(source)
+
+    def read(self, entry: Entry) -> bytes:
+        """A file's verified content. Raises Missing and OSError."""
+        if not entry.size:
+            return b""
+        source, place = by_node(self._open_object, entry.object)
+        try:
+            data = read_fully(source, entry.size, place.offset if place else 0)
+        finally:
+            os.close(source)
+        if len(data) != entry.size or hash_bytes(data) != entry.content:
+            raise self._damaged(entry)
+        return data
+
+    def _damaged(self, entry: Entry) -> Missing:
+        by_node(self._lose, [entry.object])
+        return Missing(f"the content {entry.object[:12]} is damaged on this disk")
 
     def clone(self, entry: Entry, target: Path) -> bool:
         """Creates `target` as a reflink of a file's content, without reading or verifying it. Returns False, and

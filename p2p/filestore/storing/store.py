@@ -483,6 +483,10 @@ class Store:
         self.lose([id])
         raise Gone(f"the content {id[:12]} is gone")
 
+    def read_file(self, entry: Entry) -> bytes:
+        """A file's verified content. Raises Missing, and drops its trees, if the object is lost."""
+        return self._copier.read(entry)
+
     def read_part(self, part: FileChunk) -> bytes | None:
         """None if the part is damaged. Raises OSError."""
         (data,) = self.content.read([(part.object, part.offset, part.length)])

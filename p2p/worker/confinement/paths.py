@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from config.settings import WRITABLE, Settings
 from p2p.system.packages import pip_config
+from p2p.system.reach import is_within
 from p2p.worker.confinement import layout
 from p2p.worker.machine import job_environment
 from p2p.worker.machine.job_environment import ROOT
@@ -135,7 +136,7 @@ def _installation(prefix: Path) -> str | Path:
 
 def _without(path: Path, private: Collection[Path]) -> Iterator[Path]:
     """The paths that cover `path`, but nothing `private`. A link needs no rule, because that of its target applies."""
-    if not any(private_path.is_relative_to(path) for private_path in private):
+    if not any(_is_within(private_path, [path]) for private_path in private):
         yield path
     elif path not in private:
         with suppress(OSError):
@@ -150,7 +151,7 @@ def _outermost(paths: Iterable[Path]) -> tuple[str, ...]:
 
 
 def _is_within(path: Path, folders: Iterable[Path]) -> bool:
-    return any(map(path.is_relative_to, folders))
+    return is_within(str(path), map(str, folders))  # `Path.is_relative_to` takes twenty times as long
 
 
 def _real(paths: Iterable[str | Path]) -> list[Path]:

@@ -8,7 +8,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Set
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -87,13 +87,13 @@ def walk(
     waiting = [(b"", UNKNOWN, os.fsencode(top))]
     while waiting:
         folder, folder_stamp, location = waiting.pop()
-        with ExitStack() as stack:
-            try:
-                entries = stack.enter_context(list_quietly(location))
-            except OSError as error:
-                if folder:
-                    yield ScannedPath(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
-                continue
+        try:
+            listing = QuietListing(location)
+        except OSError as error:
+            if folder:
+                yield ScannedPath(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
+            continue
+        with listing as entries:
             if folder:
                 if is_foreign(folder, entries.keys()):
                     continue
@@ -115,21 +115,30 @@ def walk(
                     yield ScannedPath(path, stamp)
 
 
-@contextmanager
-def list_quietly(location: bytes) -> Iterator[dict[bytes, os.DirEntry[str]]]:
-    """The entries of a directory by name, which leaves its access time to the job's own reads. Raises OSError."""
-    try:
-        handle = os.open(location, _LIST | os.O_NOATIME)
-    except PermissionError:  # only the directory's owner may use the flag
-        handle = os.open(location, _LIST)
-    try:
-        with os.scandir(handle) as listed:
-            entries = {entry.name.encode(_ENCODING, "surrogateescape"): entry for entry in listed}
-        for name in list(filter(NFS_PLACEHOLDER.match, entries)):
-            del entries[name]
-        yield entries
-    finally:
-        os.close(handle)
+class QuietListing:
+    """The entries of a directory by name, which leaves its access time to the job's own reads. Raises OSError.
+    Use it as a context manager, because the entries need the directory's descriptor."""
+
+    __slots__ = ("_entries", "_handle")
+
+    def __init__(self, location: bytes) -> None:
+        try:
+            self._handle = os.open(location, _LIST | os.O_NOATIME)
+        except PermissionError:  # only the directory's owner may use the flag
+            self._handle = os.open(location, _LIST)
+        try:
+            with os.scandir(self._handle) as listed:
+                named = ((entry.name.encode(_ENCODING, "surrogateescape"), entry) for entry in listed)
+                self._entries = {name: entry for name, entry in named if not NFS_PLACEHOLDER.match(name)}
+        except BaseException:
+            os.close(self._handle)
+            raise
+
+    def __enter__(self) -> dict[bytes, os.DirEntry[str]]:
+        return self._entries
+
+    def __exit__(self, *_: object) -> None:
+        os.close(self._handle)
 
 
 def write_stamps(path: str, changes: Mapping[bytes, tuple[int, ...]], *, has_others: bool = False) -> None:

@@ -78,7 +78,7 @@ def find_folders(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
 
 def mask_secrets(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
     for job, _ in batch.with_folder:
-        if job.mask:
+        if job.mask and job.outcome.outputs is None:  # stored outputs have passed this step already
             mask_report_files(job)
     return batch
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import secrets
 import stat
-import tempfile
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -115,11 +114,11 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store, *, with_work
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
         contents.has_project |= entries.pop(project_manifest.PATH, None) is not None
-        described = SnapshotManifest.unpacked(read_object(listed, store)) if listed else SnapshotManifest({}, {})
+        described = SnapshotManifest.unpacked(store.read_file(listed)) if listed else SnapshotManifest({}, {})
         received = {path.removeprefix(RECEIVED): entries.pop(path) for path in [*entries] if path.startswith(RECEIVED)}
         (contents.own_paths if member == rank else contents.other_paths).extend(described.paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
-            contents.history = read_object(history, store)
+            contents.history = store.read_file(history)
         for stored in [path for path in entries if path.startswith(UNRETURNED)]:
             contents.unreturned.add(path := stored.removeprefix(UNRETURNED))
             entries.setdefault(path, entries.pop(stored)._replace(path=path))
@@ -169,12 +168,6 @@ def checkpoint_contents(tree: Tree, rank: int) -> Contents:
         contents.add(entry._replace(path=CHECKPOINTS + b"/" + (entry.path or b"file")), None)
     contents.own = contents.entries.keys() | contents.directories if rank == 0 else set()
     return contents
-
-
-def read_object(entry: Entry, store: Store) -> bytes:
-    with tempfile.TemporaryDirectory(dir=store.folder) as folder:
-        store.copy_object(entry._replace(mode=0o600), Path(folder, "file"))
-        return Path(folder, "file").read_bytes()
 
 
 def _is_left_out(path: bytes, contents: Contents) -> bool:

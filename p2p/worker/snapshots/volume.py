@@ -21,7 +21,7 @@ import msgpack
 from p2p.transfer.project_manifest import USUAL_UMASK
 from p2p.transfer.tree import MAX_BYTES, Tree, shown
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import Stamp, list_quietly, open_quietly, read_manifest
+from p2p.worker.folders.folder_scan import QuietListing, Stamp, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 
@@ -162,7 +162,7 @@ class Spellings:
         folder, name = posixpath.split(location)
         if folder not in self._listed:
             try:
-                with list_quietly(folder) as entries:
+                with QuietListing(folder) as entries:
                     self._listed[folder] = set(entries)
             except OSError:
                 return False

@@ -50,7 +50,6 @@ from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import overlays
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.snapshots import project_manifest, uploaded_project, volume
-from p2p.worker.snapshots.restore import read_object
 from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
 from p2p.worker.workspace.input_notes import InputNotes
 
@@ -135,10 +134,9 @@ class WorkFolders:
             for needed in roots:
                 await self._files.ensure(needed)
             await self.windows.fetch(its_windows.values())
-            await self._files.run(self._make_room, [root, *inputs.values(), *in_place.values()])
             stop = threading.Event()
             try:
-                await self._files.run(self._lay_out, job, root)
+                await self._files.run(self._lay_out, job, root, [*inputs.values(), *in_place.values()])
                 await self._hooks.setup.install(job, inputs, stop)
                 if STEP_OUTPUT in job.spec.not_sent:
                     await self._files.run(job.act, _make_output_folders, job)
@@ -180,7 +178,8 @@ class WorkFolders:
         trees = filter(None, map(self._files.store.find, filter(None, roots)))
         self._files.room.free_for_jobs(sum(held.files for held in trees))
 
-    def _lay_out(self, job: LocalJob, root: str | None) -> None:
+    def _lay_out(self, job: LocalJob, root: str | None, later_roots: Iterable[str]) -> None:
+        self._make_room([root, *later_roots])
         store, work = self._files.store, job.work
         was_interrupted = os.access(job.directory, os.F_OK)
         job.make_folder()
@@ -197,18 +196,17 @@ class WorkFolders:
             job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
             if job.spec.env_files:
                 job.act(env_files.write, work, job.spec.env_files)
-            self._set_times(job)
+            self._set_times(job, tree)
             if job.spec.project and (job.folder / uploaded_project.FILE).exists():
                 job.act(volume.check_upload, job, tree)
 
-    def _set_times(self, job: LocalJob) -> None:
+    def _set_times(self, job: LocalJob, uploaded: Tree) -> None:
         store = self._files.store
-        if job.spec.project and job.spec.working_dir:
+        if job.spec.project:
             with placing(job, "", BadTree), store.using(job.spec.project) as manifest:
                 if not manifest.is_single_file or manifest.size > MAX_BYTES:
                     raise BadTree("its project is not a manifest")
-                with store.using(job.spec.working_dir) as tree:
-                    job.act(project_manifest.apply, job, tree, read_object(manifest.entries[0], store))
+                job.act(project_manifest.apply, job, uploaded, store.read_file(manifest.entries[0]))
 
     def _merge_sources(self, job: LocalJob, roots: Mapping[str, str], stop: threading.Event) -> None:
         """Copies the outputs of the sources at ``.`` over the working directory. `roots` are by job. Later jobs do not
@@ -229,7 +227,10 @@ class WorkFolders:
                 notes = input_notes.read(job.folder)
                 notes.warnings.append(input_times.warning("."))
                 input_notes.write(job.folder, notes)
-        self._set_times(job)  # otherwise the job would seem to have changed the uploaded files that these replaced
+        if job.spec.project and job.spec.working_dir:
+            # Otherwise the job would seem to have changed the uploaded files that these replaced.
+            with placing(job, ""), self._files.store.using(job.spec.working_dir) as uploaded:
+                self._set_times(job, uploaded)
 
     def _add_ignored_files(self, job: LocalJob, stop: threading.Event) -> None:
         with placing(job, f"{ignored_files.VARIABLE} is invalid: ", ValueError, RecursionError):

@@ -20,7 +20,7 @@ from p2p.worker.snapshots import manifest, omitted, project_manifest, uploaded_p
 from p2p.worker.snapshots.places import DECLARED, SnapshotPlaces, within
 from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.received import ReceivedPieces
-from p2p.worker.snapshots.restore import Contents, Restore, contents_of, read_object
+from p2p.worker.snapshots.restore import Contents, Restore, contents_of
 
 _DATABASE_FILES = (b"-wal", b"-shm", b"-journal", b"")  # the suffixes of files that are valid only together
 
@@ -86,7 +86,7 @@ def _described(tree: Tree, store: Store) -> ProjectManifest:
     entries = {entry.path: entry for entry in tree.entries}
     if not entries.keys() >= {manifest.PATH, PATH}:
         raise BadTree("the snapshot of the earlier run does not describe its project")
-    return ProjectManifest.unpacked(read_object(entries[PATH], store))
+    return ProjectManifest.unpacked(store.read_file(entries[PATH]))
 
 
 def _with_database_files(paths: Collection[bytes]) -> set[bytes]:

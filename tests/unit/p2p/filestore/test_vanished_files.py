@@ -94,6 +94,21 @@ def test_read_of_a_vanished_file_drops_its_tree(node, damage):
     assert node.store.lost == {TREE.root}
 
 
+def overwrite(path):
+    path.chmod(0o600)
+    path.write_bytes(b"x" * path.stat().st_size)
+
+
+@pytest.mark.parametrize("damage", [os.unlink, truncate, overwrite])
+def test_file_that_is_read_into_memory_is_verified(node, damage):
+    entry = TREE.entries[0]
+    assert node.store.read_file(entry) == CONTENTS[entry.object]
+    damage(node.store.object_path(entry.object))
+    with pytest.raises(Missing):
+        node.store.read_file(entry)
+    assert node.store.lost == {TREE.root}
+
+
 def test_other_files_of_a_damaged_tree_stay_while_it_is_needed(node, tmp_path):
     node.store.object_path(FIRST).unlink()
     assert not node.store.check(TREE.root)

@@ -16,7 +16,6 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import omitted, project_manifest
 from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.restore import read_object
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
 
@@ -90,7 +89,7 @@ async def test_own_repositories_and_caches_are_no_outputs(node, start):  # noqa:
     assert paths_in(node, Outputs.unpacked(job.outcome.outputs).root) == ["result", "study", "train.py"]
     project = node.store.tree(Outputs.project_in(job.outcome.outputs).root)
     assert [entry.path for entry in project.entries] == [b"above/data", b"project"]
-    manifest = ProjectManifest.unpacked(read_object(project.entries[-1], node.store))
+    manifest = ProjectManifest.unpacked(node.store.read_file(project.entries[-1]))
     assert {b"data/.hg", b"src/study/.git", b"src/t"} <= set(manifest.skipped)
     assert (manifest.is_complete, manifest.links, job.outcome.warnings) == (True, {}, [])
 

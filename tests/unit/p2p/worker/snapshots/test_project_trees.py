@@ -14,7 +14,6 @@ from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import Entry, tree_of
 from p2p.worker.snapshots import project_manifest, volume
-from p2p.worker.snapshots.restore import read_object
 from tests.support.volumes import exfat
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
 
@@ -50,7 +49,7 @@ async def result(node, job):  # noqa: F811
     assert root in node.copied
     with node.store.using(root) as tree:
         *above, manifest = tree.entries
-        return ProjectManifest.unpacked(read_object(manifest, node.store)), [entry.path for entry in above]
+        return ProjectManifest.unpacked(node.store.read_file(manifest)), [entry.path for entry in above]
 
 
 async def test_result_has_only_what_changed_even_if_the_start_is_empty(node, start):  # noqa: F811
