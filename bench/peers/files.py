@@ -1,7 +1,8 @@
 """Compares the array with files of `bench.file_jobs` with the nearest equivalent in Dask and HyperQueue.
 
 Each system has three workers with the same number of slots. The CPU time is that of its own processes, without the
-jobs and the client. Only our rate includes the start of the client.
+jobs and the client. Only our rate includes the start of the client, and only our nodes use TLS. A further row has one
+of our nodes, which keeps the only copy.
 
 Usage: python -m bench.peers.files [--jobs N] [--rounds N]
 
@@ -22,17 +23,18 @@ from bench.harness import ROOT, new_folder, report
 from bench.peers.file_tasks import Array
 from bench.peers.programs import environment_of, figures_of
 
-OURS = "ours"
+OURS, ONE_NODE = "ours", "ours, one node"
 SLOTS_PER_CORE = 4  # our jobs request 0.25 CPUs
 RESULTS = {
     OURS: "flushed on two nodes",
+    ONE_NODE: "flushed on that node",
     "Dask": "in the memory of two workers",
     "HyperQueue": "in the task's folder; no journal",
 }
 
 
-def ours(jobs: int) -> dict[str, float]:
-    return file_jobs.one_round(ROOT, ["files"], jobs)["files"]._asdict()
+def ours(jobs: int, nodes: int) -> dict[str, float]:
+    return file_jobs.one_round(ROOT, ["files"], jobs, nodes=nodes, tls=True)["files"]._asdict()
 
 
 def peer(name: str, python: Path, jobs: int) -> dict[str, float]:
@@ -49,7 +51,7 @@ def main() -> None:
     flags.add_argument("--jobs", type=int, default=file_jobs.JOBS, help="jobs in each array")
     flags.add_argument("--rounds", type=int, default=3, help="turns of each system; the figures are medians")
     options = flags.parse_args()
-    systems = {OURS: partial(ours, options.jobs)}
+    systems = {OURS: partial(ours, options.jobs, 3), ONE_NODE: partial(ours, options.jobs, 1)}
     for name in ("Dask", "HyperQueue"):
         systems[name] = partial(peer, name, environment_of(name, new_folder()), options.jobs)
     rounds = [{name: measure() for name, measure in systems.items()} for _ in range(options.rounds)]
