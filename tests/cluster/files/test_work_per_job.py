@@ -10,7 +10,7 @@ from tests.support.nodes import ClusterProcesses, overdue
 pytestmark = pytest.mark.campaign("variants")
 
 # Lower these when you remove work. Jobs that finish together share most of it, which unit tests cover.
-MOST = {"requests": 6, "thread hops": 13, "new threads": 0, "new connections": 0, "fsyncs": 16, "journal entries": 4}
+MOST = {"requests": 6, "thread hops": 12, "new threads": 0, "new connections": 0, "fsyncs": 16, "journal entries": 4}
 
 
 def test_lone_job_with_files_needs_no_more_work_than_before(tmp_path):
