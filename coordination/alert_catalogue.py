@@ -56,7 +56,7 @@ CLONED_DISK = AlertType("cloned_disk", "cluster", 2, CRITICAL, None,
     "Two running nodes have the same disk id.", "Stop the clone and start it with `--adopt`.")
 DISK_LOW = AlertType("disk_low", "disk", 3, CRITICAL, None,
     "Free disk space is below `queue.min_free_disk_mb`, or fewer than 10,000 inodes are free (a tenth on a small "
-    "disk). While the node leads, submissions are rejected.",
+    "disk). A leader hands over to a voter with room, and rejects submissions while there is none.",
     "Free space with `p2pctl jobs rm` or `p2pctl nodes clean`.")
 NODE_REFUSED = AlertType("node_refused:NODE", "members", 4, WARNING, None,
     "A node cannot join because it was removed, or because of its token, its clock or an old release.",

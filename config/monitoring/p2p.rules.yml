@@ -211,7 +211,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is out of disk space"
-          description: "A leader rejects submissions with 507. A voter that cannot write its journal does not count toward the majority."
+          description: "A leader hands over to a voter with room, and rejects submissions with 507 while there is none. A voter that cannot write its journal does not count toward the majority."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#a-full-disk
 
       - alert: P2PFilesFewCopies

@@ -367,9 +367,12 @@ class _Rules:
         ]
         if not heirs:
             return None
-        best = max(
-            heirs, key=lambda m: (m.dialable, m.priority, not m.spot, not self.seen[m.voter].is_far, -m.started_ms)
-        )
+
+        def merit(m: GossipedMember) -> tuple[int, ...]:
+            seen = self.seen[m.voter]
+            return (m.dialable, not seen.is_impaired, m.priority, not m.spot, not seen.is_far, -m.started_ms)
+
+        best = max(heirs, key=merit)
         return VoterChange(self.config, f"{node_of(self.me)} {why}, so {node_of(best.voter)} is to lead", best.voter)
 
     def _demote_surplus(self, optional: list[VoterId], why: str) -> VoterChange | None:

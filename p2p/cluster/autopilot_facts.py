@@ -87,3 +87,4 @@ class Follower(NamedTuple):
     regressed: bool
     ready: bool = True  # it has responded to this leader and could lead
     is_far: bool = False  # as a leader, it would be much farther from a majority than another voter
+    is_impaired: bool = False  # it is short of disk space, or far behind in applying the journal

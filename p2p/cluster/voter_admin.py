@@ -29,11 +29,11 @@ from p2p.cluster.sites import SiteMap
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.transport.gossip import Gossip
 from p2p.cluster.voter_levels import VoterLevels
-from p2p.raft.driver import Driver, Unknown, View
+from p2p.raft.driver import Driver, FollowerStatus, Unknown, View
 from p2p.raft.effects import Config
 from p2p.raft.election.distance import Distances
 from p2p.raft.election.rank import LONGEST_ROUND_TRIP_SECONDS, WAN, Timers
-from p2p.raft.replica import ConfigRefused, NotLeader
+from p2p.raft.replica import CLOSE_ENTRIES, ConfigRefused, NotLeader
 from p2p.system.ids import NodeId, VoterId, disk_of, node_of, voter_id
 
 log = logging.getLogger(__name__)
@@ -197,8 +197,8 @@ class VoterAdmin:
         voters = [voter for voter in voters if not self.is_leaving(voter)]
         if not voters:
             raise Refused(409, f"{to or 'every other voter'} is leaving the cluster", field="to")
-        heirs = {f.voter: (f.ready, f.match, f.priority, not f.is_far, f.voter) for f in view.followers}
-        target = max(voters, key=lambda v: heirs.get(v, (False, 0, 0, False, v)))
+        merits = {f.voter: _merit_as_successor(f, view) for f in view.followers}
+        target = max(voters, key=lambda v: (merits.get(v, ()), v))
         await self._begin_transfer(target, READY_SECONDS if patient else 0.0)
         seconds = self.transfer_seconds()
         successor = await self._leadership.successor(me, view.term, seconds)
@@ -290,10 +290,7 @@ class VoterAdmin:
 
     def next_change(self) -> autopilot.VoterChange | None:
         view = self._view
-        followers = [
-            Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready, f.is_far)
-            for f in view.followers
-        ]
+        followers = [_follower(f, view) for f in view.followers]
         return autopilot.decide(self._me, view.config, self._members(), followers, self._policy, self._last_change)
 
     def is_leaving(self, voter: VoterId) -> bool:
@@ -435,6 +432,16 @@ class VoterAdmin:
                 "diverged": follower.agrees is False,
             }
         return row
+
+
+def _follower(f: FollowerStatus, view: View) -> Follower:
+    gap = view.last_index - f.match
+    return Follower(f.voter, gap, f.contact_age, f.round_seconds, f.regressed, f.ready, f.is_far, f.is_impaired)
+
+
+def _merit_as_successor(f: FollowerStatus, view: View) -> tuple[int, ...]:
+    can_take_over = f.contact_age < SILENT_SECONDS and f.match + CLOSE_ENTRIES >= view.last_index
+    return (f.ready, can_take_over, not f.is_impaired, f.match, f.priority, not f.is_far)
 
 
 def policy_of(settings: ClusterSettings) -> AutopilotPolicy:

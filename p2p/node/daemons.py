@@ -132,6 +132,7 @@ def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:
         DeadNodeProbe(node.peers),
         settings,
     )
+    health.on_disk_measured = node.driver.set_disk_low
     node.add_daemon(DaemonType.HEALTH_MONITOR, health)
     node.bus.subscribe(health.on_events, joined=True)
 

@@ -48,6 +48,7 @@ from p2p.raft.effects import (
     StateDigest,
 )
 from p2p.raft.election.distance import Distances
+from p2p.raft.election.impairment import IMPAIRED_PRIORITY
 from p2p.raft.journal import snapshot
 from p2p.raft.journal.progress import Progress
 from p2p.raft.log_writer import LogWriter
@@ -70,6 +71,7 @@ from p2p.raft.replica import (
     Reconfigure,
     Replica,
     ReplicaEvent,
+    SetDiskLow,
     SetFitness,
     SnapshotOffered,
     Tick,
@@ -118,6 +120,10 @@ class FollowerStatus(NamedTuple):
     regressed: bool
     agrees: bool | None
     is_far: bool = False  # as a leader, it would be much farther from a majority than another voter
+
+    @property
+    def is_impaired(self) -> bool:
+        return self.priority == IMPAIRED_PRIORITY
 
 
 class View(NamedTuple):
@@ -340,6 +346,10 @@ class Driver:
         """Sets this voter's election priority. None restores the one that it started with."""
         value = self._first_priority if priority is None else priority
         self._put(lambda: self._step(SetFitness(value, self._replica.unfit)))
+
+    def set_disk_low(self, is_low: bool) -> None:
+        """While its disk is low, this node leads only if no other voter has room."""
+        self._put(SetDiskLow(is_low))
 
     def notify_removed(self, voter: VoterId) -> None:
         """Notifies a former voter of its removal, if this node leads."""

@@ -34,6 +34,7 @@ from p2p.raft.effects import (
 )
 from p2p.raft.election.core import ElectionCore
 from p2p.raft.election.distance import Distances, FarLeader
+from p2p.raft.election.impairment import BEHIND, IMPAIRED_PRIORITY, SHORT_OF_SPACE, ApplyBacklog
 from p2p.raft.election.rank import SITE_SECONDS, Timers
 from p2p.raft.journal.core import Conflict, JournalCore
 from p2p.raft.journal.log import LogStart
@@ -165,6 +166,13 @@ class SetFitness:
 
 
 @dataclass(frozen=True, slots=True)
+class SetDiskLow:
+    """Set whether this node has too little disk space to accept submissions."""
+
+    is_low: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Measured:
     """The current round trips between the voters and learners. Expected about once a second."""
 
@@ -211,6 +219,7 @@ ReplicaEvent = (
     | Reconfigure
     | Transfer
     | SetFitness
+    | SetDiskLow
     | Measured
     | Found
     | Unreachable
@@ -305,6 +314,8 @@ class Replica:
         self.election = ElectionCore(me, self.timers, draw, now)
         self.election.priority = priority
         self.unfit = ""  # why this node must not lead, from `SetFitness`
+        self._is_disk_low = False
+        self._backlog = ApplyBacklog()
         self.why = "started"
         self.installing: SnapshotMeta | None = None
         self._leader_state: _LeaderState | None = None
@@ -321,6 +332,7 @@ class Replica:
         self.confirmed = float("-inf")  # last majority contact as leader; set when stepping down
         # Counts since startup: campaigns started, won and lost, and leaderships lost.
         self.elections = {"started": 0, "won": 0, "lost": 0, "deposed": 0}
+        self.election.impaired = self._impairment(now)
         if self.config.voters == (me,):
             self.election.deadline = now  # there is no other voter to wait for
         else:
@@ -336,6 +348,7 @@ class Replica:
         # A reply that waited in the inbox proves contact at the moment it arrived, so leadership is checked as of then.
         arrived_at = event.came if isinstance(event, Received) and event.came is not None else now
         self._check_leadership(arrived_at)
+        self.election.impaired = self._impairment(now)
         match event:
             case Received(sender, AppendReply() as reply):
                 self._on_append_reply(sender, reply, now, arrived_at)
@@ -347,6 +360,7 @@ class Replica:
                 self._on_propose(bodies, now)
             case Applied(upto, mark):
                 self.journal.applied(upto)
+                self._backlog.applied(upto)
                 if mark.index > self.marks[-1].index:
                     self.marks.append(mark)
             case Tick():
@@ -371,6 +385,8 @@ class Replica:
                 self.election.priority, self.unfit = priority, why
                 if why and self.role != FOLLOWER:
                     self._step_down(now, why)
+            case SetDiskLow(is_low):
+                self._is_disk_low = is_low
             case Measured(distances, spot):
                 self._distances = distances
                 self._apply_distances()
@@ -396,6 +412,7 @@ class Replica:
         upto = min(self.journal.commit_index, self.journal.stable_index)
         if upto > self._apply_requested and self.installing is None:
             self._apply_requested = upto
+            self._backlog.requested(upto, now)
             self._out.append(Apply(upto))
         out, self._out = self._out, []
         return out
@@ -498,6 +515,14 @@ class Replica:
         stalled = began is not None and now - began >= self.timers.disk_stall
         return not self.unfit and not stalled and self.installing is None
 
+    def _impairment(self, now: float) -> str:
+        """Why this node would serve badly as the leader, or "". The backlog of a leader that serves is only load."""
+        journal = self.journal
+        serves = self._leader_state is not None and journal.applied_index >= journal.term_start
+        if not serves and self._backlog.is_long(journal.last_index - journal.applied_index, now):
+            return BEHIND
+        return SHORT_OF_SPACE if self._is_disk_low else ""
+
     def _on_tick(self, now: float) -> None:
         if self._leader_state is not None:
             if now >= self._leader_state.next_heartbeat:
@@ -526,7 +551,7 @@ class Replica:
             self._campaign(now, transfer=False)
             return
         last_term, last_index = self.journal.last
-        request = PreVote(self.term, ballot.term, last_index, last_term, self.election.priority)
+        request = PreVote(self.term, ballot.term, last_index, last_term, self.election.announced_priority)
         for voter in voters:
             if voter != self.me:
                 self._out.append(Send(voter, request))
@@ -730,7 +755,7 @@ class Replica:
         """Whether the sender leads this voter's term; adopts the term and the leader if so."""
         if term < self.term:
             reply = AppendReply(
-                self.term, False, Index(0), Term(0), Index(0), Index(0), 0, self.election.priority, False
+                self.term, False, Index(0), Term(0), Index(0), Index(0), 0, self.election.announced_priority, False
             )
             self._out.append(Send(sender, reply))
             return False
@@ -797,7 +822,7 @@ class Replica:
             Index(0),
             journal.last_index,
             round,
-            self.election.priority,
+            self.election.announced_priority,
             ready,
             *self.marks[-1],
         )
@@ -834,6 +859,7 @@ class Replica:
         journal.stable_index = journal.commit_index = journal.applied_index = snapshot.index
         journal.verified = snapshot.index
         self._apply_requested = snapshot.index
+        self._backlog.applied(snapshot.index)
         if self.leader == source:
             self._acknowledge(source, 0, now)
 
@@ -877,6 +903,7 @@ class Replica:
         state.next_heartbeat = now + self._beat()
         for p in [p for p in state.progress.values() if p.leaving_at is not None and now >= p.leaving_at]:
             del state.progress[p.voter]
+        self._hand_over_if_impaired(now)
         self._hand_over_to_preferred(now)
         if state.handover is not None and now >= state.handover.deadline:
             if (target := state.progress.get(state.handover.to)) is not None:
@@ -1065,7 +1092,8 @@ class Replica:
         """Records that the follower was alive when the acknowledged round was sent."""
         sent = reply.round / 1e6
         p.acked_round = max(p.acked_round, reply.round)
-        if sent - p.contact >= self.election.timeout or not reply.ready or not p.ready:
+        is_impaired = IMPAIRED_PRIORITY in (reply.priority, p.priority)
+        if sent - p.contact >= self.election.timeout or not reply.ready or not p.ready or is_impaired:
             p.steady_since = now
         p.contact = max(p.contact, min(sent, now))
         if reply.round:  # 0 is the unsolicited report of an installed snapshot
@@ -1242,6 +1270,21 @@ class Replica:
             return
         if self._fit(now):
             self._campaign(now, transfer=True)
+
+    def _hand_over_if_impaired(self, now: float) -> None:
+        """Transfers leadership to the first successor that has not been impaired for a while, if there is one."""
+        state, why = self._leader_state, self.election.impaired
+        assert state is not None
+        if not why or state.handover is not None or not state.established:
+            return
+        # Free space can hover around its limit on every voter, whereas a leader that is behind serves no client at all.
+        steady = self.election.room_after(now) if why == SHORT_OF_SPACE else self.timers.election
+        for p in (state.progress[heir] for heir in self._heirs()):
+            is_heard = now - p.contact < self.election.timeout
+            if p.priority > IMPAIRED_PRIORITY and is_heard and p.contact - p.steady_since >= steady:
+                state.handover = _Handover(p.voter, now + self.election.timeout, why=why)
+                self._continue_handover(p, now)
+                return
 
     def _hand_over_to_preferred(self, now: float) -> None:
         """Transfers leadership to a steady voter of higher priority. No voter campaigns against a live leader."""

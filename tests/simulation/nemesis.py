@@ -67,7 +67,9 @@ class Nemesis:
             self._mend_disk(node)
             node.lag, node.bad_install = 0.0, False
             node.set_rate(1.0) if node.up else setattr(node, "rate", 1.0)
-            node.unfit = ""
+            node.unfit, node.entry_seconds = "", 0.0
+            if node.is_disk_low:
+                node.set_disk_low(False)
             if not node.up:
                 node.boot()
             elif node.frozen:
@@ -186,6 +188,18 @@ class Nemesis:
         if node is not None:
             node.disk.hung_until = self.world.now + rng.choice((0.1, 0.5, 1.2, 3.0, 5.0)) * (0.5 + 0.5 * rng.random())
             self.world.note(node.name, f"its disk hangs until {node.disk.hung_until:.3f}")
+
+    def _disk_low(self, rng: random.Random) -> None:
+        node = self._some(rng, "disk_low")
+        if node is not None:
+            node.set_disk_low(True)
+            self._later(rng.uniform(0.5, 12.0), node.set_disk_low, False)
+
+    def _slow_apply(self, rng: random.Random) -> None:
+        node = self._some(rng, "slow_apply")
+        if node is not None:
+            node.entry_seconds = rng.choice((0.05, 0.3))
+            self._later(rng.uniform(2.0, 8.0), setattr, node, "entry_seconds", 0.0)
 
     def _disk_full(self, rng: random.Random) -> None:
         """The next write fails and stops the node, which restarts when space is freed."""

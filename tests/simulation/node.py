@@ -5,6 +5,7 @@ The driver's duties are to persist, send, apply, respond and catch up. The leade
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
@@ -39,6 +40,7 @@ from p2p.raft.replica import (
     Received,
     Replica,
     ReplicaEvent,
+    SetDiskLow,
     SetFitness,
     SnapshotOffered,
     Tick,
@@ -82,8 +84,10 @@ class Node:
         self.up = self.frozen = False
         self._armed = float("inf")
         self.lag = 0.0  # maximum time that the event loop takes per event
+        self.entry_seconds = 0.0  # time to apply one entry, on a machine that applies slowly
         self.bad_install = False
         self.unfit = ""
+        self.is_disk_low = False
         self.timers = Timers()
         self.boots = 0
         self._busy_until = 0.0
@@ -161,7 +165,13 @@ class Node:
         self.watch.booted(self)
         if self.unfit:
             self.step(SetFitness(self.priority, self.unfit))
+        if self.is_disk_low:
+            self.step(SetDiskLow(True))
         self._arm()
+
+    def set_disk_low(self, is_low: bool) -> None:
+        self.is_disk_low = is_low
+        self.enter(self.step, SetDiskLow(is_low))
 
     def crash(self, *, power: bool, keep: int | None = None) -> None:
         """Kill the process, which keeps all or none of its unsynced writes. A power failure keeps a prefix of them and
@@ -389,15 +399,23 @@ class Node:
         if self._applying:
             return
         slow = self.world.profile.apply
-        if slow:
+        if self.entry_seconds:
+            self._applying = True
+            self.later(self.entry_seconds, self._apply_one)
+        elif slow:
             self._applying = True
             self.later(slow * self.rng.random(), self._apply)
         else:
             self._apply()
 
-    def _apply(self) -> None:
+    def _apply_one(self) -> None:
+        self._apply(most=1)
+        if self.up and self.handed < self.told_upto:
+            self._apply_some()
+
+    def _apply(self, most: int = sys.maxsize) -> None:
         self._applying = False
-        upto = self.told_upto
+        upto = min(self.told_upto, self.handed + most)
         if upto <= self.handed:
             return
         entries = self.disk.read(self.handed + 1, upto)

@@ -37,7 +37,10 @@ FAULTS: dict[str, float] = {
     "unfit": 3.0,
     "members": 1.5,
     "bad_install": 2.0,
+    "slow_apply": 3.0,
+    "disk_low": 2.0,
 }
+IMPAIRMENTS = ("disk_low", "slow_apply")  # drawn from their own stream, so other draws are unaffected
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,15 +84,17 @@ class Profile:
 def draw(seed: int) -> Profile:
     rng = random.Random(f"profile {seed}")
     voters = rng.choice((1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 7))
-    kinds = sorted(FAULTS)
+    kinds = sorted(FAULTS.keys() - IMPAIRMENTS)
     some = rng.sample(kinds, rng.choice((0, 1, 1, 2, 3, 4, 5, 6, 8, 10)))
     if voters == 1:
         some = [kind for kind in some if kind not in ("wipe", "restore")]
+    impairing = random.Random(f"impairments {seed}")
+    impairments = {kind: impairing.choice((1.0, 4.0)) for kind in IMPAIRMENTS if impairing.random() < 0.2}
     return Profile(
         voters=voters,
         spares=rng.choice((0, 0, 1, 2)) if voters < 7 else 0,
         chaos=rng.choice((4.0, 6.0, 6.0, 8.0, 8.0, 12.0)),
-        faults={kind: rng.choice((0.5, 1.0, 1.0, 2.0, 4.0)) for kind in sorted(some)},
+        faults={kind: rng.choice((0.5, 1.0, 1.0, 2.0, 4.0)) for kind in sorted(some)} | impairments,
         clients=rng.randint(1, 3),
         workers=rng.randint(0, 2),
         think=rng.choice((0.03, 0.06, 0.1, 0.2)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from config.settings import Settings
 from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, as_alerts
@@ -46,6 +47,7 @@ class HealthMonitorLoop(Loop):
         self._node, self._dead_nodes, self._odd_nodes, self._probe = settings.node_id, dead, odd, probe
         self._soon: asyncio.TimerHandle | None = None  # an early iteration
         self.stuck_jobs: int | None = None  # None on a follower
+        self.on_disk_measured: Callable[[bool], None] = lambda is_low: None
         self._data_dir, self._min_free_disk_mb = settings.data_dir, settings.queue.min_free_disk_mb
         self._stuck_seconds = settings.reaper.stuck_job_threshold_seconds
 
@@ -77,6 +79,7 @@ class HealthMonitorLoop(Loop):
         disk = await asyncio.to_thread(disk_space.measure, self._data_dir)
         low = low_disk(self._node, self._data_dir, disk, self._min_free_disk_mb, leads=self._dispatcher.leads)
         self._dispatcher.submitter.disk_low = bool(low)
+        self.on_disk_measured(bool(low))
         self._alerts.reconcile(DISK_LOW.source, as_alerts(low), now_ms)
 
     async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:

@@ -18,6 +18,7 @@ election (Ongaro 2014, §3.4, §9.6) is always safe, but has no preferred winner
 
 A voter casts one vote per term, and persists it before sending it. It never votes for a candidate whose log is behind,
 nor during a leader's lease unless that leader requested the election. Priority can only delay an election.
-Among voters of equal priority, distance.py prefers those near a majority.
+Among voters of equal priority, distance.py prefers those near a majority. impairment.py lowers the priority of a voter
+that is short of disk space or far behind in applying the journal.
 docs/internals/consensus.md gives the reasons.
 """

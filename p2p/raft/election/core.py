@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from coordination.backoff import doubled
+from p2p.raft.election.impairment import IMPAIRED_PRIORITY
 from p2p.raft.election.rank import Timers, order, rank
 from p2p.raft.messages import PreVote
 from p2p.raft.quorum import majority
@@ -25,6 +26,7 @@ class ElectionCore:
     def __init__(self, me: VoterId, timers: Timers, draw: Callable[[], float], now: float) -> None:
         self.me, self.timers, self._draw = me, timers, draw
         self.priority = 0
+        self.impaired = ""  # why this voter would serve badly as the leader
         self.timeout = timers.election  # E, longer than the usual one while the network is slow, never shorter
         self.contact = now  # a voter that has just started may have heard a leader a moment before
         self.heirs: tuple[VoterId, ...] = ()
@@ -37,6 +39,10 @@ class ElectionCore:
         self._refused_higher: dict[VoterId, float] = {}
         self._changes: list[float] = []
         self._newest_change_term = Term(0)  # the term of the newest of them
+
+    @property
+    def announced_priority(self) -> int:
+        return min(self.priority, IMPAIRED_PRIORITY) if self.impaired else self.priority
 
     # -- when to campaign ----------------------------------------------------------------------------------------------
 
@@ -52,10 +58,15 @@ class ElectionCore:
         self.restart_timer(now, voters)
 
     def restart_timer(self, now: float, voters: Sequence[VoterId]) -> None:
-        """Sets the deadline to one election timeout from now, plus a delay for each higher-ranked voter."""
+        """Sets the deadline to one election timeout from now, plus a delay for each higher-ranked voter.
+
+        An impaired voter waits longer, which gives the others time to repeat a round.
+        """
         t = self.timers
         turn = rank(self.me, self.heirs, voters)
         self.deadline = now + self.timeout + t.guard + t.jitter * self._draw() + t.rank_delay * turn
+        if self.impaired:
+            self.deadline += t.election
 
     def set_timeout(self, seconds: float) -> None:
         self.timeout = min(max(seconds, self.timers.election), self.timers.longest_election)
@@ -147,9 +158,10 @@ class ElectionCore:
 
     def _outranks(self, candidate: VoterId, priority: int) -> bool:
         """The node id breaks a tie, unless the last leader has listed the candidate first because it is nearer."""
-        if priority == self.priority and self.me in self.heirs and candidate in self.heirs[: self.heirs.index(self.me)]:
+        own = self.announced_priority
+        if priority == own and self.me in self.heirs and candidate in self.heirs[: self.heirs.index(self.me)]:
             return False
-        return order(self.priority, self.me) > order(priority, candidate)
+        return order(own, self.me) > order(priority, candidate)
 
     # -- how often the leader changed --------------------------------------------------------------------------
 
@@ -164,8 +176,14 @@ class ElectionCore:
 
     def preempt_after(self, now: float) -> float:
         """How long a preferred voter must be healthy before it gets leadership. Doubles with each recent change."""
-        recent = sum(now - at < CHANGES_SECONDS for at in self._changes)
-        return doubled(self.timers.preempt_steady, recent, self.timers.preempt_longest)
+        return doubled(self.timers.preempt_steady, self._recent_changes(now), self.timers.preempt_longest)
+
+    def room_after(self, now: float) -> float:
+        """How long a voter must have had room before it relieves a leader without. Doubles with each recent change."""
+        return doubled(self.timers.room_steady, self._recent_changes(now), self.timers.room_longest)
+
+    def _recent_changes(self, now: float) -> int:
+        return sum(now - at < CHANGES_SECONDS for at in self._changes)
 
     def since_change(self, now: float) -> float:
         return now - self._changes[-1] if self._changes else float("inf")

@@ -43,6 +43,8 @@ class Timers:
     preempt_steady: float = 30.0  # a preferred voter must be healthy this long; doubles with each change
     preempt_longest: float = 600.0
     preempt_since_change: float = 60.0
+    room_steady: float = 10.0  # the successor of a leader without disk space must have had room this long; doubles too
+    room_longest: float = 120.0
 
     def across(self, round_trip_seconds: float) -> Timers:
         """The timers for this distance. None of them gets shorter.

@@ -110,6 +110,16 @@ def test_leader_with_a_full_disk_acknowledges_nothing_and_is_replaced(
     check(clients, cluster)
 
 
+def test_leader_that_is_short_of_space_hands_over_and_submissions_continue(tmp_path: Path) -> None:
+    """No disk has as much space as n1 requires. Its priority makes it the founder, and thus the first leader."""
+    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=SETTINGS) as cluster:
+        short = cluster["n1"]
+        short.settings = {**short.settings, "priority": 10, "queue": {"min_free_disk_mb": 10**9}}
+        cluster.start(voters=3)
+        wait_until(lambda: "it is short of disk space" in short.log_text)
+        wait_until(lambda: short.request("POST", "/jobs", JOB)[0] == 201)
+
+
 def test_a_leader_whose_disk_hangs_is_replaced(cluster: ClusterProcesses, small: NodeProcess) -> None:
     """The process and its network still work, so only the leader itself can detect the fault. Here a write reveals it.
     test_driver_idle.py covers a leader that gets no writes."""

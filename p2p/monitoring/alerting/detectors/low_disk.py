@@ -19,7 +19,10 @@ def low_disk(node: str, folder: Path, disk: Disk, min_free_mb: int, *, leads: bo
     else:
         state, free, least = "is nearly out of inodes", f"{disk.free.inodes:,} inodes", f"{reserve.inodes:,}"
         usage = "du -sD --inodes"
-    effect = ", so the populator is stopped" if leads else " while that node leads"
+    if leads:
+        effect = ", so the populator is stopped until a voter with room takes over"
+    else:
+        effect = " if that node has to lead because no voter has room"
     says = f"the disk of {node} {state}: {free} are free under {folder}, and below {least} jobs are rejected{effect}"
     fix = (
         f"look with p2pctl files usage, or with {usage} {folder}/* on the node. "

@@ -340,6 +340,12 @@ def test_leaving_leader_hands_over_before_anything_else() -> None:
     assert (change.config, change.hand_over) == (config, v("c"))
 
 
+def test_leaving_leader_prefers_a_successor_that_is_not_impaired() -> None:
+    members = [alive("a", leaving_for=0.0), alive("b", priority=9), alive("c")]
+    change = decide(v("a"), Config(vs("a b c")), members, [well("b", is_impaired=True), well("c")], POLICY)
+    assert change is not None and change.hand_over == v("c")
+
+
 def test_explicit_replacement_delay_also_applies_after_a_clean_stop() -> None:
     policy = policy_of(ClusterSettings(replace_dead_after_seconds=600))
     assert policy.absence_allowed(dead("c")) == policy.absence_allowed(dead("c", stopped=True)) == 600

@@ -196,7 +196,7 @@ class LocalNode(Cluster):
         for _ in range(20):
             await asyncio.sleep(0)
 
-    def heard(self, name: str, *, ready: bool = True, wish: bool | None = None) -> Any:
+    def heard(self, name: str, *, ready: bool = True, wish: bool | None = None, **more: Any) -> Any:
         follower = SimpleNamespace(
             voter=v(name),
             ready=ready,
@@ -207,7 +207,9 @@ class LocalNode(Cluster):
             regressed=False,
             agrees=None,
             is_far=False,
+            is_impaired=False,
         )
+        vars(follower).update(more)
         self.driver.view.followers = (*self.driver.view.followers, follower)
         if wish is not None:
             self.gossip.records[name].meta |= {"voter": wish}
@@ -634,6 +636,19 @@ async def test_transfer_to_a_named_voter_waits_until_it_has_caught_up(monkeypatc
     refusals.append(ConfigRefused("b is unhealthy or not up to date"))
     with pytest.raises(Refused, match="not up to date"):
         await local.transfer("b")
+
+
+@pytest.mark.parametrize(("contact_age", "successor"), [(0.0, B), (60.0, C)], ids=["alive", "silent"])
+async def test_transfer_chooses_an_impaired_voter_only_if_the_other_cannot_take_over(
+    monkeypatch: pytest.MonkeyPatch, contact_age: float, successor: VoterId
+) -> None:
+    monkeypatch.setattr(voter_admin, "TRANSFER_SECONDS", 0.0)
+    local = LocalNode()
+    local.heard("b", match=1, contact_age=contact_age)
+    local.heard("c", match=2, is_impaired=True)
+    with pytest.raises(OutcomeUnknown):
+        await local.transfer(None)
+    assert local.driver.transfers == [successor]
 
 
 async def test_transfer_timeout_raises_outcome_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
