@@ -1553,6 +1553,20 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/raft/test_log_writer.py::test_full_disk_acknowledges_nothing_until_space_is_freed",
     ),
     # Election
+    "a leader that is short of disk space stops the fleet": Fault(
+        "c20459d03",
+        "p2p/node/daemons.py",
+        "health.on_disk_measured = node.driver.set_disk_low",
+        "pass",
+        "tests/cluster/nodes/test_disks.py::test_leader_that_is_short_of_space_hands_over_and_submissions_continue",
+    ),
+    "a voter that is far behind in applying wins and serves nothing": Fault(
+        "c20459d03",
+        "p2p/raft/replica.py",
+        "return BEHIND",
+        "pass",
+        "tests/unit/p2p/raft/election/test_impairment.py::test_restarted_voter_with_a_long_replay_delays_its_candidacy",
+    ),
     "a briefly delayed leader steps down": Fault(
         "aed9693",
         "p2p/raft/replica.py",
