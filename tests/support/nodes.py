@@ -34,7 +34,9 @@ NEVER = 2 * HUNG  # timeout for cluster events: nodes wait for one another, and 
 UNKNOWN = (ConnectionError, http.client.HTTPException, TimeoutError, OSError)
 QUICK = {"cluster": {"young_steady_seconds": 0.3}}  # promote a member to voter as soon as it joins
 # Record fields that do not come from the journal, so nodes need not agree on them.
-SOFT = frozenset({"as_of", "why_pending", "diagnosis", "progress", "how_far", "last_sign_of_life_seconds", "at_risk"})
+SOFT = frozenset(
+    {"as_of", "why_pending", "diagnosis", "progress", "how_far", "last_sign_of_life_seconds", "at_risk", "stopping_on"}
+)
 SHIFTED_CLOCK = """import time
 _time, _ns = time.time, time.time_ns
 time.time = lambda: _time() + {seconds}
