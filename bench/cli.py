@@ -1,7 +1,8 @@
-"""Measures the start-up time of ``p2pctl``.
+"""Measures ``p2pctl``'s everyday commands as whole processes, over HTTP and over TLS.
 
-Each start is a new process. The commands alternate, so that other load on the machine affects them equally. ``python -c
-pass`` is the lower bound for any Python program.
+The reference is a Python that only imports the HTTP client of 0.6.0. The commands take turns with it, so that other
+load on the machine affects them equally, and all modules have bytecode. The node has 20 finished jobs, and `why` and
+`logs` ask about one that runs. Over TLS, the client has either a member's login or the cluster token.
 
 Usage: python -m bench.cli [--starts N]
 """
@@ -10,73 +11,107 @@ from __future__ import annotations
 
 import argparse
 import os
+import resource
+import secrets
 import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
 
-from bench.harness import ROOT, node, report
+from bench.harness import ROOT, client_environment, new_folder, report
+from config import contexts
+from coordination.http import token_authority
+from tests.support.nodes import ClusterProcesses
+from tests.support.platforms.builds import unpack
 
 STARTS = 20
-BARE = "python -c pass"
-ORDERS: dict[str, Sequence[str]] = {
-    "p2pctl --help": ("--help",),
-    "p2pctl status": ("status",),
-    "p2pctl jobs": ("jobs",),
-    "p2pctl submit -- true": ("submit", "--gpus", "64", "--", "true"),
-}
+FINISHED_JOBS = 20
+RUNNING = str(FINISHED_JOBS + 1)  # the number of that job
+REFERENCE, REFERENCE_COMMIT = "0.6.0's connection", "c2a8f173"
+P2PCTL = str(Path(sys.executable).with_name("p2pctl"))
+COMMANDS = (("status",), ("jobs",), ("why", RUNNING), ("logs", RUNNING))
+OVER_HTTP_ONLY = (("--help",), ("submit", "--gpus", "64", "--", "true"))
+
+Case = tuple[Sequence[str], dict[str, str]]  # a command line and its variables
 
 
 def start(command: Sequence[str], environment: dict[str, str]) -> tuple[float, float]:
     """Runs one process, and returns its wall and CPU seconds. CPU time depends less on other load."""
-    before, began = os.times(), time.perf_counter()
+    before, began = resource.getrusage(resource.RUSAGE_CHILDREN), time.perf_counter()
     subprocess.run(command, env=environment, cwd=ROOT, stdout=subprocess.DEVNULL, check=True)
-    taken, after = time.perf_counter() - began, os.times()
-    used = after.children_user + after.children_system - before.children_user - before.children_system
-    return taken, used
+    taken, after = time.perf_counter() - began, resource.getrusage(resource.RUSAGE_CHILDREN)
+    return taken, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def measure(url: str, starts: int) -> dict[str, list[tuple[float, float]]]:
-    """(seconds, seconds of CPU) of each start, by command."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
-    environment["P2P_URL"] = url
-    commands = {BARE: [sys.executable, "-c", "pass"]} | {
-        name: [sys.executable, "-m", "p2p", *words] for name, words in ORDERS.items()
+def environment() -> dict[str, str]:
+    env = client_environment() | {"XDG_CONFIG_HOME": str(new_folder())}
+    env.pop("PYTHONDONTWRITEBYTECODE", None)
+    return env
+
+
+def reference() -> Case:
+    tree = unpack(REFERENCE_COMMIT, new_folder())
+    return [sys.executable, "-Pc", "import coordination.http.connection"], environment() | {"PYTHONPATH": str(tree)}
+
+
+@contextmanager
+def node_with_jobs(token: str | None = None) -> Iterator[ClusterProcesses]:
+    with ClusterProcesses(new_folder(), 1, flags=["--no-populate"], settings={}) as cluster:
+        node = (cluster.use_token(token) if token else cluster).start().leader()
+        for id in [node.submit(command=["echo", str(number)]) for number in range(FINISHED_JOBS)]:
+            node.wait_for(id, "completed")
+        node.wait_for(node.submit(command=["sh", "-c", "seq 100; sleep 3600"]), "running")
+        yield cluster
+
+
+@contextmanager
+def clients() -> Iterator[dict[str, dict[str, str]]]:
+    """The variables of each way to reach a node."""
+    token = secrets.token_hex(32)
+    with node_with_jobs() as plain, node_with_jobs(token) as secured:
+        url, login = f"https://{secured.all[0].address}", environment()
+        _, member = secured.all[0].request("POST", "/users", {"name": "ann", "role": "admin"})
+        contexts.save("bench", [url], member["token"], token_authority.of(token).pem, env=login)
+        yield {
+            "HTTP": environment() | {"P2P_URL": plain.all[0].url},
+            "TLS, login": login,
+            "TLS, cluster token": environment() | {"P2P_URL": url, "RINGRIFT_CLUSTER_AUTH_TOKEN": token},
+        }
+
+
+def measure(cases: dict[str, Case], starts: int) -> dict[str, tuple[float, float]]:
+    """The median wall and CPU seconds of each case. A first round fills the caches."""
+    _, *rounds = [{name: start(*case) for name, case in cases.items()} for _ in range(starts + 1)]
+    return {
+        name: (statistics.median(one[name][0] for one in rounds), statistics.median(one[name][1] for one in rounds))
+        for name in cases
     }
-    taken: dict[str, list[tuple[float, float]]] = {name: [] for name in commands}
-    for number in range(starts + 1):
-        for name, command in commands.items():
-            told = start(command, environment)
-            if number:  # the first of each fills the caches
-                taken[name].append(told)
-    return taken
 
 
 def main() -> None:
-    flags = argparse.ArgumentParser()
+    flags = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     flags.add_argument("--starts", type=int, default=STARTS)
-    told = flags.parse_args()
-    with node("--no-worker") as running:
-        taken = measure(running.url, told.starts)
-    medians = {name: statistics.median(seconds for seconds, _ in samples) for name, samples in taken.items()}
-    used = {name: statistics.fmean(cpu for _, cpu in samples) for name, samples in taken.items()}
-    bare = medians[BARE]
+    starts = flags.parse_args().starts
+    with clients() as ways:
+        cases = {REFERENCE: reference()} | {
+            f"{words[0]}, {way}": ([P2PCTL, *words], env)
+            for way, env in ways.items()
+            for words in (*COMMANDS, *(OVER_HTTP_ONLY if way == "HTTP" else ()))
+        }
+        medians = measure(cases, starts)
+    least_wall, least_cpu = medians[REFERENCE]
     rows = [
         (
             name,
-            f"{seconds * 1000:5.0f} ms  {seconds / bare:4.1f} x   CPU {used[name] * 1000:4.0f} ms   "
-            f"(at most {max(taken[name])[0] * 1000:.0f} ms)",
+            f"{wall * 1000:4.0f} ms  {wall / least_wall:4.2f} x   CPU {cpu * 1000:4.0f} ms  {cpu / least_cpu:4.2f} x",
         )
-        for name, seconds in medians.items()
+        for name, (wall, cpu) in medians.items()
     ]
-    figures: dict[str, object] = {"starts": told.starts, "bare_ms": round(bare * 1000, 1)}
-    for name, words in ORDERS.items():
-        key = words[0].strip("-")
-        figures[f"{key}_median_ms"] = round(medians[name] * 1000, 1)
-        figures[f"{key}_ratio"] = round(medians[name] / bare, 1)
-        figures[f"{key}_cpu_ms"] = round(used[name] * 1000, 1)
-    report(f"cli: median of {told.starts} starts", rows, figures)
+    figures = {name: {"ms": wall * 1000, "cpu_ms": cpu * 1000} for name, (wall, cpu) in medians.items()}
+    report(f"p2pctl: median of {starts} starts, at a load of {os.getloadavg()[0]:.1f}", rows, figures)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
 from coordination import job_warnings
 from coordination.causes import key_of, lapse_in_words, request_in_words
@@ -12,7 +13,10 @@ from coordination.jobs.advice import reworded
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
-from coordination.wording import last_line, plain, span
+from coordination.wording import clock, last_line, plain, span
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import FilesDeleted
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
 MOST_SHOWN = 500  # characters of the line that explains a failure
@@ -219,3 +223,8 @@ def counts(record: AnyRecord) -> str:
     if record.get("to_come"):
         parts.append(f"{record['to_come']} to come")
     return ", ".join(parts) or "nothing yet"
+
+
+def deletion(files_deleted: FilesDeleted) -> str:
+    """When and why the files of a job were deleted."""
+    return f"deleted on {clock(files_deleted['at'])} ({files_deleted['reason']})"

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from p2p.cli.call import AsJson, ContextName, Invocation, Timeout, TokenFile, Url, flag
+from p2p.cli.declared import for_typer
 from p2p.cli.lazy import CommandLocation, group_of
 
 EXIT_CODES = (
@@ -27,6 +28,11 @@ def _in(module: str, help: str, **more: Any) -> CommandLocation:
     return CommandLocation(module=f"p2p.cli.{module}", help=help, **more)
 
 
+def _direct(help: str) -> CommandLocation:
+    """A command that `p2p.cli.direct` locates."""
+    return CommandLocation(help=help)
+
+
 def _feature(module: str, help: str, **more: Any) -> CommandLocation:
     return CommandLocation(module=f"p2p.features.{module}", help=help, **more)
 
@@ -42,14 +48,11 @@ _LISTED: dict[tuple[str, str], dict[str, CommandLocation]] = {
         "rerun": _in("submit.rerun", "Submit a job again, with changes."),
     },
     ("", "Follow jobs"): {
-        "jobs": _in(
-            "jobs.command",
-            "List jobs. Subcommands: shell, notebook, plot, diff, secrets, schedules, rm and more.",
-        ),
+        "jobs": _direct("List jobs. Subcommands: shell, notebook, plot, diff, secrets, schedules, rm and more."),
         "job": _in("jobs.command", "Show the details and history of a job or array."),
-        "logs": _in("jobs.logs", "Print or follow a job's stdout and stderr."),
-        "why": _in("jobs.command", "Explain why a job is queued, or how it finished."),
-        "wait": _in("jobs.logs", "Wait for jobs to finish, and return their exit code."),
+        "logs": _direct("Print or follow a job's stdout and stderr."),
+        "why": _direct("Explain why a job is queued, or how it finished."),
+        "wait": _direct("Wait for jobs to finish, and return their exit code."),
     },
     ("", "Results and data"): {
         "results": _feature("experiments.commands.results", "Compare runs by their parameters and metrics."),
@@ -58,7 +61,7 @@ _LISTED: dict[tuple[str, str], dict[str, CommandLocation]] = {
     },
     ("", "Machines"): {
         "login": _in("access.login", "Log in to a cluster, and make it the current context."),
-        "status": _in("commands.cluster", "Show each node's role, state and replication lag."),
+        "status": _direct("Show each node's role, state and replication lag."),
         "nodes": _in("commands.members", "List nodes. Subcommands: gpus, drain, remove, pools and more.", whole=True),
         "node": _in("commands.node", "Start, inspect and stop the node on this machine.", whole=True, needs="Linux"),
         "fleet": _in(
@@ -186,6 +189,7 @@ def _version(wanted: bool) -> None:
 
 
 @app.callback()
+@for_typer
 def shared_flags(
     ctx: typer.Context,
     url: Url = None,

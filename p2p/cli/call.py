@@ -15,18 +15,20 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, TypeVar
-
-import typer
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
 
 from config import contexts
 from config.access import DEFAULT_PORT, SettingsError
 from coordination.errors import InvalidInput
 from coordination.http.target import Target, resolve
 from p2p.cli.client import CliClient
+from p2p.cli.declared import Declared, for_typer
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import CliError, Usage
+
+if TYPE_CHECKING:
+    import typer
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]
@@ -83,6 +85,10 @@ class Invocation:
         self.timeout = timeout if timeout is not None else self.timeout
         self.as_json = as_json or self.as_json
 
+    def take_shared(self, values: dict[str, Any]) -> None:
+        """Remove the shared options from the values of a command's parameters, and `merge` them."""
+        self.merge(**{name: values.pop(name, default) for name, (_, default) in SHARED.items()})
+
 
 @contextmanager
 def usage_errors() -> Iterator[None]:
@@ -109,19 +115,21 @@ def a_context(incomplete: str) -> list[str]:
 
 def option(names: str, metavar: str, help: str, complete: Any = None, **more: Any) -> Any:
     """Declares an option with a value. `names` are separated by spaces, and `complete` is from `p2p.cli.complete`."""
-    return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete, **more)
+    return Declared(names.split(), help, metavar=metavar, autocompletion=complete, **more)
 
 
 def flag(names: str, help: str, **more: Any) -> Any:
     """Declares an option without a value."""
-    return typer.Option(*names.split(), help=help, **more)
+    return Declared(names.split(), help, **more)
 
 
 def argument(metavar: str, help: str, complete: Any = None) -> Any:
-    return typer.Argument(metavar=metavar, help=help, autocompletion=complete)
+    return Declared((), help, metavar=metavar, autocompletion=complete)
 
 
 def _seconds(value: float | None) -> float | None:
+    import typer
+
     if value is not None and not 0 < value <= 600:
         raise typer.BadParameter("must be greater than 0 and at most 600 seconds")
     return value
@@ -211,27 +219,30 @@ def with_options(options: Iterable[inspect.Parameter]) -> Callable[[Action], Act
 
 def _with_shared_flags(function: Callable[..., CommandResult | None], names: Sequence[str]) -> Callable[..., int]:
     """Wrap `function` for typer, with the command's own options followed by the shared ones."""
+    import typer
 
     def run(ctx: typer.Context, **values: Any) -> int:
         call = ctx.find_root().obj
         assert isinstance(call, Invocation)
-        shared = {name: values.pop(name, default) for name, (_, default) in SHARED.items()}
-        call.merge(**shared)
+        call.take_shared(values)
         if ctx.invoked_subcommand is not None:
             return 0
         return print_answer(call, function(call, **values))
 
-    own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]
-    kind = inspect.Parameter.KEYWORD_ONLY
-    parameters = [
-        inspect.Parameter("ctx", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context),
-        *(parameter.replace(kind=kind) for parameter in own),
-        *(inspect.Parameter(n, kind, default=SHARED[n][1], annotation=SHARED[n][0]) for n in names),
-    ]
+    context = inspect.Parameter("ctx", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context)
     run.__name__, run.__doc__ = function.__name__, _rewrapped(function.__doc__ or "")
-    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return run
+    run.__signature__ = inspect.Signature([context, *parameters_of(function, names)])  # type: ignore[attr-defined]
+    return for_typer(run)
+
+
+def parameters_of(function: Callable[..., Any], shared: Iterable[str] = SHARED) -> list[inspect.Parameter]:
+    """A command's own arguments and options, followed by these shared ones."""
+    _, *own = inspect.signature(function, eval_str=True).parameters.values()
+    kind = inspect.Parameter.KEYWORD_ONLY
+    return [
+        *(parameter.replace(kind=kind) for parameter in own),
+        *(inspect.Parameter(name, kind, default=SHARED[name][1], annotation=SHARED[name][0]) for name in shared),
+    ]
 
 
 def _rewrapped(doc: str) -> str:

@@ -19,8 +19,8 @@ import typer.core
 import typer.main
 
 from coordination.migrations.command_names import IN_WRITTEN_FILES
-from p2p.cli import short_help
-from p2p.cli.call import SHARED
+from p2p.cli import direct, short_help
+from p2p.cli.call import SHARED, command
 from p2p.cli.param_types import make_light
 from p2p.system import portable
 from p2p.system.errors import CliError, Usage
@@ -33,8 +33,8 @@ class CommandLocation:
     """Where a command is defined and where it is listed.
 
     The command is in the ``app`` of `module`, under its own name. With `whole`, that app is a command group
-    (``p2pctl fleet up``). A noun that only groups other commands has no module. `needs` names the operating systems
-    that the command is limited to.
+    (``p2pctl fleet up``). A noun that only groups other commands has no module, and neither has a `direct` command.
+    `needs` names the operating systems that the command is limited to.
 
     The command is listed under the heading `panel`, in the help of the noun `under` or else of ``p2pctl``.
     """
@@ -55,6 +55,9 @@ class CommandLocation:
         return f"{self.under} {name}".lstrip()
 
     def load(self, name: str) -> Any:
+        if name in direct.COMMANDS:
+            command(app := typer.Typer(), name)(direct.function_of(name))
+            return built(app).commands[name]
         if not self.module:
             return typer.core.TyperGroup(name=name, help=self.help)
         group = built(importlib.import_module(self.module).app)

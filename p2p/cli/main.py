@@ -9,9 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-import typer
-
-from p2p.cli import interrupts
+from p2p.cli import direct, interrupts
 from p2p.cli.call import Invocation, print_error
 from p2p.cli.output import terminal
 from p2p.cli.output.open_line import STDERR_LINE
@@ -20,8 +18,6 @@ from p2p.system.errors import CliError, CommandFailed, UnknownResult, Usage
 INTERRUPTED = 130
 UNPROCESSABLE = 422
 COMPLETING = "_P2PCTL_COMPLETE"
-# Some typer versions bundle their own click, so find the exception class through typer's public exceptions.
-_ClickException: type[Exception] = next(c for c in typer.BadParameter.__mro__ if c.__name__ == "ClickException")
 _SECRET_FLAGS = ("--token", "--auth-token", "--password")
 
 
@@ -33,12 +29,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     call = Invocation()
     try:
         with interrupts.repeated():
-            code = _run(argv, call)
+            code = None if COMPLETING in os.environ else direct.run(argv, call)
+            code = _run_with_typer(argv, call) if code is None else code
         return _interrupted(call) if code == INTERRUPTED else code  # typer may turn a Ctrl-C into this code
     except CliError as error:
         _name_field(error)
         return print_error(error, as_json=call.as_json or _wants_json(argv))
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt:
         return _interrupted(call)
     except BrokenPipeError:
         terminal.silence(sys.stdout)
@@ -68,7 +65,9 @@ def _unexpected(error: Exception, call: Invocation) -> CliError:
     return UnknownResult(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
 
 
-def _run(argv: Sequence[str], call: Invocation) -> int:
+def _run_with_typer(argv: Sequence[str], call: Invocation) -> int:
+    import typer
+
     from p2p.cli.app import app
     from p2p.cli.lazy import built
 
@@ -78,9 +77,13 @@ def _run(argv: Sequence[str], call: Invocation) -> int:
         app._add_completion = True
         get_command(app)  # registers the shells' own classes
     command = built(app)
+    # Some typer versions bundle their own click, so find the exception class through typer's public exceptions.
+    of_click: type[Exception] = next(c for c in typer.BadParameter.__mro__ if c.__name__ == "ClickException")
     try:
         return int(command.main(list(argv), prog_name="p2pctl", standalone_mode=False, obj=call) or 0)
-    except _ClickException as error:
+    except typer.Abort:
+        return INTERRUPTED
+    except of_click as error:
         raise _bad_command_line(error, argv) from None
 
 

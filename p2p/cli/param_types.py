@@ -10,8 +10,6 @@ import math
 from pathlib import Path
 from typing import Any, get_args, get_origin
 
-import typer
-
 _SENTENCES = {int: "must be a whole number", float: "must be a number"}
 _HINTS = {"gpus": "; for a part of a GPU, use --gpus 1 with --gpu-share"}  # by the name of the parameter
 _PLAIN = (str, int, float, bool, Path)
@@ -28,21 +26,25 @@ class _Plain:
             return None
         try:
             if self._many:
-                return [self._one(element) for element in value]
-            return self._one(value)
+                return [converted(element, self._convert) for element in value]
+            return converted(value, self._convert)
         except ValueError as error:
+            import typer
+
             raise typer.BadParameter(f"{error}{_HINTS.get(param.name, '')}", ctx=ctx, param=param) from None
 
-    def _one(self, word: Any) -> Any:
-        if isinstance(word, self._convert):
-            return word
-        try:
-            value = self._convert(word)
-            if isinstance(value, float) and not math.isfinite(value):
-                raise ValueError  # float() accepts "nan" and "inf"
-            return value
-        except ValueError:
-            raise ValueError(f"{_SENTENCES.get(self._convert, 'is wrong')}, not {str(word)[:40]!r}") from None
+
+def converted(word: Any, kind: type) -> Any:
+    """Raises ValueError."""
+    if isinstance(word, kind):
+        return word
+    try:
+        value = kind(word)
+        if isinstance(value, float) and not math.isfinite(value):
+            raise ValueError  # float() accepts "nan" and "inf"
+        return value
+    except ValueError:
+        raise ValueError(f"{_SENTENCES.get(kind, 'is wrong')}, not {str(word)[:40]!r}") from None
 
 
 def make_light(command: Any) -> Any:

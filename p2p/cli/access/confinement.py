@@ -81,15 +81,6 @@ def about_member(client: CliClient, name: str) -> list[str]:
     return [line, *confinement_gaps.about_ways_out(state), *confinement_gaps.warning(state), *_unconfined_jobs(running)]
 
 
-def gaps_of(client: CliClient, node: str) -> list[str]:
-    """What a confined job can still do on a node. Empty if the cluster does not say."""
-    try:
-        rows = client.read("/confinement")["nodes"]
-    except CliError:
-        return []
-    return [gap for row in rows if row["node"] == node for gap in row["gaps"]]
-
-
 def _request(call: Invocation, body: JsonObject | None) -> CommandResult:
     client = call.client()
     state = client.get("/confinement") if body is None else client.post("/confinement", body)

@@ -6,13 +6,14 @@ from typing import Annotated
 
 import typer
 
+from coordination.jobs.outcome import deletion
 from coordination.jobs.received import as_record
 from p2p.cli.call import CommandResult, Invocation, command, flag
 from p2p.cli.ids import full_ids
-from p2p.cli.jobs.command import Ids
+from p2p.cli.jobs.selection import Ids
 from p2p.cli.output.terminal import plain
 from p2p.system.errors import CommandFailed
-from p2p.transfer.fetching.results import deletion, record_batches
+from p2p.transfer.fetching.results import record_batches
 
 app = typer.Typer()
 

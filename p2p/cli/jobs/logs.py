@@ -10,13 +10,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Annotated
 
-import typer
-
 from coordination import causes
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
-from p2p.cli.call import CommandResult, Invocation, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, flag, option
 from p2p.cli.client import CliClient
 from p2p.cli.follow import (
     Closed,
@@ -35,7 +33,7 @@ from p2p.cli.follow import (
 from p2p.cli.ids import connections_to_read, full_id, id_to_read
 from p2p.cli.job_numbers import numbering, shown_id
 from p2p.cli.jobs import log_lines, processes
-from p2p.cli.jobs.command import Id, Ids
+from p2p.cli.jobs.selection import Id, Ids
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
@@ -43,7 +41,6 @@ from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import time_of
 from p2p.system.errors import CliError, CommandFailed, Usage
 
-app = typer.Typer()
 STREAMS = ("stdout", "stderr", "both")
 MOST_MEMBERS = 64  # gang members shown together: each takes two connections
 
@@ -54,7 +51,6 @@ class WaitInterrupted(CliError):
     code = 130
 
 
-@command(app, "logs")
 def logs(
     call: Invocation,
     id: Id,
@@ -184,7 +180,6 @@ def _ranks(record: AnyRecord, part: LogSelection, *, follow: bool) -> list[int]:
     return list(range(count)) if follow else [member["rank"] for member in record.get("members", ())]
 
 
-@command(app, "wait")
 def wait_for(
     call: Invocation,
     ids: Ids,

@@ -16,8 +16,9 @@ from coordination.jobs.names import shortened_list
 from coordination.wording import count
 from p2p.cli import owner_options
 from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
-from p2p.cli.complete import a_group, a_job, a_kind, a_node
+from p2p.cli.complete import a_job, a_node
 from p2p.cli.ids import full_id
+from p2p.cli.jobs.selection import Group, Kind
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
@@ -27,10 +28,6 @@ from p2p.system.errors import CliError, Usage
 app = typer.Typer()
 HOUR = 3_600.0
 
-Kind = Annotated[
-    str | None, option("--kind", "KIND", "Only jobs of this kind (a job template in config/jobs.yaml).", a_kind)
-]
-Group = Annotated[str | None, option("--group", "GROUP", "Only jobs of this group.", a_group)]
 Array = Annotated[str | None, option("--array", "ID", "Only runs of this array.", a_job)]
 MaxAge = Annotated[float | None, option("--max-age", "HOURS", "Only jobs that failed within this many hours.")]
 Limit = Annotated[int | None, option("--limit", "N", "Maximum number of jobs, newest first.")]

@@ -27,7 +27,6 @@ from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left, title_of, without_time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import WARNED, Table, is_terminal, plain
-from p2p.transfer.fetching.results import deletion
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Input, JobNotification, LeftFiles, ReceivedSource, Rung
@@ -271,7 +270,7 @@ def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[st
         lines.append(_fact("at risk", risk["says"]))
     lines += (_fact("earlier", text) for text in _earlier_snapshots(record))
     if deleted := record.get("files_deleted"):
-        lines.append(_fact("files", deletion(deleted) + ", including its logs" * deleted["logs"]))
+        lines.append(_fact("files", outcome.deletion(deleted) + ", including its logs" * deleted["logs"]))
     shown: list[str | Table] = [*lines, *(_fact("left", text) for text in files_left(record))]
     if timeline:
         shown += show_timeline.table(timeline)

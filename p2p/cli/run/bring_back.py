@@ -17,6 +17,7 @@ from pathlib import Path
 from coordination.http.link import Address
 from coordination.job_warnings import FILES_OUTSIDE, MOST_NAMED, first_of
 from coordination.jobs import outcome
+from coordination.jobs.outcome import deletion
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
@@ -34,7 +35,7 @@ from p2p.cli.run.run_folders import RUNS, folder_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
 from p2p.transfer.fetching.landing import STAGING, Landed, WantedTrees
-from p2p.transfer.fetching.results import AttemptChoice, AttemptDownload, conflicts, deletion, left_by
+from p2p.transfer.fetching.results import AttemptChoice, AttemptDownload, conflicts, left_by
 from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.fetching.staging import Begin, locked
 from p2p.transfer.sending.choose import OWN, folders_above

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from coordination.job_warnings import SAVE_INTERRUPTED
 from coordination.jobs import outcome
+from coordination.jobs.outcome import deletion
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
-from coordination.wording import clock, few, span
+from coordination.wording import few, span
 from p2p.transfer.fetching.landing import Landed, WantedTrees
 from p2p.transfer.fetching.layout import RankConflict
 from p2p.transfer.fetching.selection import PathSelection
@@ -277,11 +278,6 @@ def _why(job: NothingToFetch, choice: AttemptChoice) -> tuple[str, str]:
     if not is_over:
         return f"{job.state}, and has no files yet", "fetch them as they appear: p2pctl fetch --watch {id}"
     return f"{job.state}, and left no files", "see why: p2pctl why {id}"
-
-
-def deletion(files_deleted: FilesDeleted) -> str:
-    """When and why the files of a job were deleted."""
-    return f"deleted on {clock(files_deleted['at'])} ({files_deleted['reason']})"
 
 
 def differing(landed: Landed) -> str:

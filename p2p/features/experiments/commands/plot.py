@@ -15,7 +15,7 @@ from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.wording import count, figure, span
 from p2p.cli.call import CommandResult, Invocation, JsonObject, command, option
 from p2p.cli.ids import full_ids
-from p2p.cli.jobs.command import Ids
+from p2p.cli.jobs.selection import Ids
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.features.experiments.chart import COLOURS, LETTERS, ChartStyle, draw

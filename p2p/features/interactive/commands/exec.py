@@ -8,7 +8,7 @@ import typer
 
 from p2p.cli.call import Invocation, argument, command, flag, option
 from p2p.cli.ids import full_id
-from p2p.cli.jobs.command import Id
+from p2p.cli.jobs.selection import Id
 from p2p.features.interactive.client import console, keyboard
 from p2p.system.errors import Usage
 
