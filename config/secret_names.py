@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from config.credentials import is_credential
-
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
 NAME_RULE = "a secret's name has 1 to 64 letters, digits and _ . -, and starts with a letter or _"
 MAX_VALUE_BYTES = 64 << 10
@@ -50,4 +48,6 @@ def check_value(value: object) -> None:
 
 def may_be_value(variable: str, name: str) -> bool:
     """Whether the NAME of ``VARIABLE=NAME`` may be a credential that was typed there, and must not be repeated."""
+    from config.credentials import is_credential  # slow to import, and most commands need only the names here
+
     return is_credential(variable, name) or bool(_RANDOM.search(name))

@@ -89,3 +89,8 @@ def plain(text: object) -> str:
     if isinstance(text, str) and text.isprintable():
         return str(text)
     return _STEERING.sub(lambda m: " " if m[0] in "\n\t" else repr(m[0])[1:-1], str(text))
+
+
+def param_text(value: str | bool | int | float) -> str:
+    """A param as it appears in a command."""
+    return str(value).lower() if isinstance(value, bool) else str(value)

@@ -9,13 +9,13 @@ from __future__ import annotations
 import hashlib
 import json
 import math
-import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from config import user_cache
 from config.atomic_files import write_atomically
 from coordination.http.endpoint import Endpoint
 
@@ -132,8 +132,8 @@ class Observations:
 def stored_for(nodes: Sequence[Endpoint]) -> Observations | None:
     """The observations in the user's cache folder, or None for a user without a home folder."""
     try:
-        cache = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser()
+        cache = user_cache.folder()
     except RuntimeError:
         return None
     name = hashlib.sha256(ascii([node.url for node in nodes]).encode()).hexdigest()[:16]
-    return Observations(nodes, cache / "p2pctl" / "logins" / f"{name}.json")
+    return Observations(nodes, cache / "logins" / f"{name}.json")

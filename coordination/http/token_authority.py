@@ -12,26 +12,22 @@ from __future__ import annotations
 
 import datetime
 import ssl
-import textwrap
 from collections.abc import Iterable
 from functools import cached_property, lru_cache
-from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from coordination.http import issuing
+from coordination.http import issuing, token_trust
 from coordination.http.endpoint import TOKEN_CA
 
-DOMAIN = ".p2p.invalid"  # RFC 2606 reserves it, so no real host has such a name
 # These certificates end with their token. They have no dates, so a node can connect and report a peer's wrong clock.
 ALWAYS = issuing.Validity(
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC), datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC)
 )
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-_LABEL_CHARS = 62
 
 
 class TokenAuthority:
@@ -61,11 +57,7 @@ class TokenAuthority:
     def client_context(self, node_id: str = "") -> ssl.SSLContext:
         """A context that accepts only holders of the token. A node gives its id, so that its peers can name it when
         they have another token."""
-        context = _Naming(ssl.PROTOCOL_TLS_CLIENT)
-        context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False
-        context.load_verify_locations(cadata=self.pem)
-        context.server_name = ".".join([self.id, *textwrap.wrap(node_id.encode().hex(), _LABEL_CHARS)]) + DOMAIN
-        return context
+        return token_trust.context_for(self.id, self.pem, node_id)
 
     @cached_property
     def _certificate(self) -> x509.Certificate:
@@ -83,27 +75,13 @@ def of(token: str) -> TokenAuthority:
 
 def named_in(server_name: str | None) -> tuple[str, str]:
     """The id of the CA that a client asks for, and the client's node id. Either may be empty."""
-    if server_name is None or not server_name.endswith(DOMAIN):
+    if server_name is None or not server_name.endswith(token_trust.DOMAIN):
         return "", ""
-    authority, *node = server_name.removesuffix(DOMAIN).split(".")
+    authority, *node = server_name.removesuffix(token_trust.DOMAIN).split(".")
     try:
         return authority, bytes.fromhex("".join(node)).decode("ascii")
     except ValueError:
         return authority, ""
-
-
-class _Naming(ssl.SSLContext):
-    """Asks every server for `server_name`, whichever host a library connects to."""
-
-    server_name: str
-
-    def wrap_bio(self, *args: Any, **named: Any) -> ssl.SSLObject:
-        named["server_hostname"] = self.server_name
-        return super().wrap_bio(*args, **named)
-
-    def wrap_socket(self, *args: Any, **named: Any) -> ssl.SSLSocket:
-        named["server_hostname"] = self.server_name
-        return super().wrap_socket(*args, **named)
 
 
 def _derive(token: str, purpose: str, size: int) -> bytes:

@@ -19,6 +19,7 @@ from config.credentials import without_sealed
 from config.urls import without_passwords
 from coordination.jobs.values.grid_syntax import Axes, Range, Rows, parse_range
 from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
+from coordination.wording import param_text as param_text
 
 KEYS = ("grid", "samples", "seed")  # in the spec of an array, but not in those of its members
 MAX_NAME_CHARS = 200
@@ -150,11 +151,6 @@ def names_in(text: str) -> set[str]:
 def placeholders_in(text: str) -> list[str]:
     """The name in each placeholder, in order."""
     return FIELD.findall(text)
-
-
-def param_text(value: str | bool | int | float) -> str:
-    """A param as it appears in a command."""
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _count(axis: list[str] | Range) -> int:

@@ -7,7 +7,6 @@ import re
 import shlex
 import time
 from collections.abc import Callable
-from difflib import get_close_matches
 from urllib.parse import urlencode
 
 from coordination.http.endpoint import JsonObject
@@ -125,6 +124,8 @@ def suggestion(ask: Ask, text: str, *, is_number: bool) -> str:
         job = anyones["jobs"][0]
         whose = f"belongs to {job['user']}" if job["user"] else "has no user"
         return f"a name selects only your own jobs; did you mean {_described(job)}, which {whose}?"
+    from difflib import get_close_matches  # slow to import
+
     names = [LAST, *(job["name"] for job in recent(ask))]
     begun = [name for name in names if text and name.casefold().startswith(text.casefold())]
     if close := list(dict.fromkeys([*get_close_matches(text, names, cutoff=0.7), *begun]))[:3]:

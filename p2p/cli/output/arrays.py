@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from coordination.jobs.grids import param_text
 from coordination.jobs.received import AnyRecord
-from coordination.wording import span
+from coordination.wording import param_text, span
 from p2p.cli.output.shapes import number, table, whole
 
 MARKS = {"completed": "=", "cancelled": "-", "failed": "x", "running": ".", "pending": "."}

@@ -11,7 +11,6 @@ import io
 import os
 import re
 import select
-import shutil
 import stat
 import sys
 import threading
@@ -277,7 +276,11 @@ def _style(column: str, text: str) -> str:
 
 def _room() -> int | None:
     """The width of stdout, or None if that is not a terminal."""
-    return shutil.get_terminal_size().columns if is_terminal(sys.stdout) else None
+    if not is_terminal(sys.stdout):
+        return None
+    import shutil  # slow to import
+
+    return shutil.get_terminal_size().columns
 
 
 def console(stream: TextIO) -> Any:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgpack
 
+from config import user_cache
 from config.atomic_files import write_atomically
 from p2p.transfer.content import digest_of
 from p2p.transfer.sending import mapped_files
@@ -27,7 +28,7 @@ Stamp = tuple[int, int, int, int]
 
 
 def usual_place() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "p2pctl" / "folders"
+    return user_cache.folder() / "folders"
 
 
 class RememberedFolder:

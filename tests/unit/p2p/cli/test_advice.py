@@ -89,6 +89,7 @@ def test_failed_array_shows_the_errors_of_its_members(
         quiet=True,
     )
     monkeypatch.setattr("p2p.cli.call.Invocation.client", lambda _: fake)
-    monkeypatch.setattr("p2p.cli.jobs.command.id_to_read", lambda *_: "a")
+    for module in ("command", "why"):
+        monkeypatch.setattr(f"p2p.cli.jobs.{module}.id_to_read", lambda *_: "a")
     assert main([command, "a"]) == 0
     assert "a.1 and 4 more: no data; a.0: no disk" in capsys.readouterr().out

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -46,20 +48,39 @@ def test_every_command_takes_the_shared_flags(path: str) -> None:
         assert set(SHARED) <= names
 
 
+@pytest.fixture
+def refusing_url() -> Iterator[str]:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{unused.getsockname()[1]}"
+
+
 STARTED = (["--help"], ["status"], ["jobs"], ["job", "x"], ["logs", "x"], ["submit", "--", "x"])
 
 
-def test_commands_start_without_heavy_imports() -> None:
+def test_commands_start_without_heavy_imports(refusing_url: str) -> None:
     """No node is listening, so each command has done its imports up to the first request."""
     code = f"""
 import sys
 from p2p.cli.main import main
 for words in {STARTED!r}:
     try:
-        main(["--url", "http://127.0.0.1:9", *words])
+        main(["--url", {refusing_url!r}, *words])
     except SystemExit:
         pass
     assert not (found := [name for name in {HEAVY!r} if name in sys.modules]), (words, found)
+"""
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=HUNG)
+    assert done.returncode == 0, done.stderr
+
+
+def test_direct_commands_import_neither_typer_nor_the_transfer_of_files(refusing_url: str) -> None:
+    code = f"""
+import sys
+from p2p.cli.main import main
+for words in (["status"], ["jobs", "--mine"], ["why", "7"], ["logs", "7", "--tail", "5"]):
+    assert main(["--url", {refusing_url!r}, *words]) == 3
+    assert not (found := {{"typer", "p2p.transfer.tree", "config.credentials"}} & set(sys.modules)), (words, found)
 """
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=HUNG)
     assert done.returncode == 0, done.stderr

@@ -9,7 +9,7 @@ import pytest
 from coordination import causes, job_warnings
 from coordination.wording import size_of
 from p2p.cli.commands import cluster_requests, files
-from p2p.cli.jobs import command as job_commands
+from p2p.cli.jobs.why import node_trouble
 from p2p.cli.output import cluster as show
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import queue as show_queue
@@ -98,8 +98,8 @@ def test_running_job_shows_that_its_node_is_dead() -> None:
         def get(self, path: str) -> dict[str, Any]:
             return {"nodes": {"n1": {"state": "dead", "last_seen_age": 300.0}, "n2": {"state": "alive"}}}
 
-    assert job_commands._node_trouble(Here(), job()).startswith("n1 has been dead for 5 min: ")  # type: ignore[arg-type]
-    assert job_commands._node_trouble(Here(), job(worker="n2")) == ""  # type: ignore[arg-type]
+    assert node_trouble(Here(), job()).startswith("n1 has been dead for 5 min: ")  # type: ignore[arg-type]
+    assert node_trouble(Here(), job(worker="n2")) == ""  # type: ignore[arg-type]
 
 
 def test_unseen_learner_is_not_shown_as_a_voter() -> None:
@@ -253,7 +253,7 @@ def test_array_names_its_runs_on_a_dead_node() -> None:
             runs = [job(id=f"a.{index}", worker=node) for index, node in enumerate(["n1", "n2", "n1"])]
             return {"nodes": {"n1": {"state": "dead"}, "n2": {"state": "alive"}}, "jobs": runs}
 
-    trouble = job_commands._node_trouble(Here(), job(id="a", counts={"running": 3}))
+    trouble = node_trouble(Here(), job(id="a", counts={"running": 3}))
     assert trouble == "n1 is dead: unless it returns soon, runs 0, 2 are requeued"
 
 
