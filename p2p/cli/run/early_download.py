@@ -9,18 +9,21 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from coordination.errors import CoordinationError
 from coordination.http.connection import Connection
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
-from coordination.jobs.records import StoringMember
 from p2p.cli import transfers
 from p2p.cli.client import CliClient
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.run.bring_back import ProjectDestination
 from p2p.cli.run.merge import Shortcut
 from p2p.system.errors import CliError
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import StoringMember
 
 LEAST_BYTES = 1 << 20  # smaller outputs are not worth a second look at the project
 
@@ -32,7 +35,8 @@ class EarlyDownload:
         self._client, self._into = client, into
         self._thread: threading.Thread | None = None
         self._sources: list[transfers.DownloadSource] = []
-        self._attempt, self._members = 0, list[StoringMember]()
+        self._attempt = 0
+        self._members: list[StoringMember] = []
 
     def update(self, record: AnyRecord) -> None:
         if record["attempt"] != self._attempt or record["state"] != "running":

@@ -14,12 +14,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from coordination.http import link
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
-from coordination.jobs.records import FileTree
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import is_in_place
 from p2p.cli.ledger import ProjectLedger
@@ -37,6 +36,9 @@ from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, USUAL_UMASK, Projec
 from p2p.transfer.sending import repository
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import BadTree, Entry, Tree, check_entry, shown, tree_of
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import FileTree
 
 
 class WrittenEntry(NamedTuple):

@@ -55,7 +55,15 @@ def refusing_url() -> Iterator[str]:
         yield f"http://127.0.0.1:{unused.getsockname()[1]}"
 
 
-STARTED = (["--help"], ["status"], ["jobs"], ["job", "x"], ["logs", "x"], ["submit", "--", "x"])
+STARTED = (
+    ["--help"],
+    ["status"],
+    ["jobs"],
+    ["job", "x"],
+    ["logs", "x"],
+    ["submit", "--", "x"],
+    ["run", "--attach", "7"],
+)
 
 
 def test_commands_start_without_heavy_imports(refusing_url: str) -> None:
