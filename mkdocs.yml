@@ -153,3 +153,4 @@ nav:
           - decisions/0031-landlock-without-root.md
           - decisions/0032-untrusted-nodes-only-connect-outwards.md
           - decisions/0033-certificates-from-the-token.md
+          - decisions/0034-everyday-commands-without-typer.md
