@@ -6,7 +6,7 @@ pause, while the node still works on the environment. In the later runs, the cas
 The project has no lock file. With ``--imports pandas``, the first job can finish before its environment is stored.
 
 Usage: python -m bench.edit_and_rerun [--rounds N] [--first-runs N] [--only-uv] [--copies] [--submit]
-                                      [--nodes N] [--imports MODULES] [--own-lock]
+                                      [--nodes N] [--imports MODULES] [--own-lock] [--unchanged]
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import statistics
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
 import uv
@@ -47,9 +48,10 @@ def write_project(folder: Path, imports: str = IMPORTS) -> None:
     subprocess.run(["git", "init", "--quiet", folder], check=True)  # or p2pctl would ask git about this whole checkout
 
 
-def seconds_after_edit(command: list[str], folder: Path, env: dict[str, str]) -> float:
-    with (folder / "train.py").open("a") as program:
-        program.write(f"# {time.time()}\n")
+def seconds_of_run(command: list[str], folder: Path, env: dict[str, str], *, edits: bool) -> float:
+    if edits:
+        with (folder / "train.py").open("a") as program:
+            program.write(f"# {time.time()}\n")
     began = time.perf_counter()
     done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
@@ -68,6 +70,7 @@ def measure(
     jobs: dict[str, list[str]], start: list[str], rounds: int, options: argparse.Namespace
 ) -> dict[str, list[dict[str, float]]]:
     """The seconds of each case: in each of its `EARLY_RUNS`, and then in each round. `start` is p2pctl's command."""
+    timed = partial(seconds_of_run, edits=not options.unchanged)
     write_project(own := new_folder(), options.imports)
     write_project(sent := new_folder(), options.imports)
     shell = [uv.find_uv_bin(), "run", "--cache-dir", str(new_folder()), "train.py"]
@@ -80,11 +83,11 @@ def measure(
         early: dict[str, dict[str, float]] = {run: {} for run in EARLY_RUNS}
         for name, case in cases.items():
             for run in EARLY_RUNS:
-                early[run][name] = seconds_after_edit(*case)
+                early[run][name] = timed(*case)
                 if options.own_lock and name == "uv run" and run == EARLY_RUNS[0]:
                     shutil.copy(own / "uv.lock", sent)
             wait_for_bytecode(cluster)
-        later = [{name: seconds_after_edit(*case) for name, case in cases.items()} for _ in range(rounds)]
+        later = [{name: timed(*case) for name, case in cases.items()} for _ in range(rounds)]
         return {run: [seconds] for run, seconds in early.items()} | {"later runs": later}
 
 
@@ -98,6 +101,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=1, help="nodes in the cluster")
     parser.add_argument("--imports", default=IMPORTS, metavar="MODULES", help="what the program imports")
     parser.add_argument("--own-lock", action="store_true", help="add the shell's uv.lock after the first job")
+    parser.add_argument("--unchanged", action="store_true", help="do not edit the program between runs")
     options = parser.parse_args()
     for name in ("PYTHONDONTWRITEBYTECODE", "UV_CACHE_DIR"):
         os.environ.pop(name, None)
@@ -114,11 +118,11 @@ def main() -> None:
         if taken
     }
     rows = [
-        (f"{run}, {name}", f"{seconds:.2f} s, {seconds / cases[SHELL]:.2f} of the shell")
+        (f"{run}, {name}", f"{seconds:.2f} s, {seconds - cases[SHELL]:+.2f} s beside the shell")
         for run, cases in medians.items()
         for name, seconds in cases.items()
     ]
-    report(f"p2pctl {start[0]}, from its start to its exit", rows, medians)
+    report(f"p2pctl {start[0]}, from its start to its exit, at a load of {os.getloadavg()[0]:.1f}", rows, medians)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import gc
 
 from p2p.startup.import_path import put_project_first
 
-OBJECTS_A_COLLECTION = 50_000  # the garbage collector's threshold; imports alone reach the default of 700 many times
+OBJECTS_A_COLLECTION = 100_000  # the garbage collector's threshold; the imports of `run` alone create over 50,000
 
 
 def main() -> int:
