@@ -38,11 +38,11 @@ SHELL = "shell"  # marks the options that ``shell`` and ``notebook`` have too
 
 
 def _flag(name: str, metavar: str, help: str, panel: str, complete: Any = None) -> Any:
-    return typer.Option(f"--{name}", metavar=metavar, help=help, rich_help_panel=panel, autocompletion=complete)
+    return option(f"--{name}", metavar, help, complete, rich_help_panel=panel)
 
 
 def _switch(names: str, help: str, panel: str) -> Any:
-    return typer.Option(names, help=help, rich_help_panel=panel)
+    return flag(names, help, rich_help_panel=panel)
 
 
 _Command = short_help.of(
