@@ -2,7 +2,7 @@
 
 - `endpoint`: one node's URL, TLS settings and token header, and a single request to it.
 - `authority`, `token_authority` and `issuing`: a cluster's CA, the one that its token implies, and their certificates.
-  `token_trust` caches the token's CA for clients.
+  `token_trust` makes a client trust the token's CA, and `token_cache` saves computing it.
 - `connection`: requests to a cluster, with failover, retries and idempotency keys.
 - `pool`: the open connections that all requests, streams and transfers share.
 - `race` and `observations`: the choice among the nodes of a login.

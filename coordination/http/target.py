@@ -23,7 +23,7 @@ from config import contexts, fleet_host, own_token
 from config.access import DEFAULT_PORT, SettingsError, is_cluster_token, read_token
 from config.contexts import ClusterContext
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
-from coordination.http import authority, local_accounts, token_trust
+from coordination.http import authority, local_accounts, token_cache
 from coordination.http.endpoint import TOKEN_CA, Endpoint, tls_context, trusting
 
 LOCAL_URL = f"http://127.0.0.1:{DEFAULT_PORT}"
@@ -145,7 +145,7 @@ class Target:
             # The stored CA of a token may be that of an earlier one, whose holders must not get this token.
             if not self._has_cluster_token or TOKEN_CA not in str(given.get_ca_certs()):
                 return given
-        return token_trust.client_context(self.token or "")
+        return token_cache.client_context(self.token or "")
 
 
 def resolve(

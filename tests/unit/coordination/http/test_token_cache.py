@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from coordination.http import token_authority, token_trust
+from coordination.http import token_authority, token_cache
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
@@ -20,7 +20,7 @@ def cache(tmp_path, monkeypatch):
 
 
 def check_trusts_only_its_own_ca():
-    context, authority = token_trust.client_context(TOKEN), token_authority.of(TOKEN)
+    context, authority = token_cache.client_context(TOKEN), token_authority.of(TOKEN)
     assert context.get_ca_certs(binary_form=True) == [ssl.PEM_cert_to_DER_cert(authority.pem)]
     assert token_authority.named_in(context.server_name) == (authority.id, "")
     assert (context.verify_mode, context.minimum_version) == (ssl.CERT_REQUIRED, ssl.TLSVersion.TLSv1_3)
@@ -41,9 +41,9 @@ def test_second_process_needs_no_cryptography(cache):
     "change", ["another token's file", "another CA", "an added CA", "truncated", "empty", "binary"]
 )
 def test_changed_file_is_not_trusted_and_is_replaced(cache, change):
-    token_trust.client_context(OTHER)
+    token_cache.client_context(OTHER)
     (others,) = cache.iterdir()
-    token_trust.client_context(TOKEN)
+    token_cache.client_context(TOKEN)
     (file,) = set(cache.iterdir()) - {others}
     good, own_pem, other_pem = file.read_bytes(), *(token_authority.of(each).pem.encode() for each in (TOKEN, OTHER))
     changed = {
