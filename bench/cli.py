@@ -1,8 +1,9 @@
 """Measures ``p2pctl``'s everyday commands as whole processes, over HTTP and over TLS.
 
 The reference is a Python that only imports the HTTP client of 0.6.0. The commands take turns with it, so that other
-load on the machine affects them equally, and all modules have bytecode. The node has 20 finished jobs, and `why` and
-`logs` ask about one that runs. Over TLS, the client has either a member's login or the cluster token.
+load on the machine affects them equally, and all modules have bytecode. The node has 20 finished jobs, and job 21
+runs. For that job, `why` includes the second for which the node observes its processes. Over TLS, the client has either
+a user's login or the cluster token.
 
 Usage: python -m bench.cli [--starts N]
 """
@@ -32,8 +33,8 @@ FINISHED_JOBS = 20
 RUNNING = str(FINISHED_JOBS + 1)  # the number of that job
 REFERENCE, REFERENCE_COMMIT = "0.6.0's connection", "c2a8f173"
 P2PCTL = str(Path(sys.executable).with_name("p2pctl"))
-COMMANDS = (("status",), ("jobs",), ("why", RUNNING), ("logs", RUNNING))
-OVER_HTTP_ONLY = (("--help",), ("submit", "--gpus", "64", "--", "true"))
+COMMANDS = (("status",), ("jobs",), ("why", "1"), ("logs", RUNNING))
+OVER_HTTP_ONLY = (("why", RUNNING), ("--help",), ("submit", "--gpus=64", "--", "true"))
 
 Case = tuple[Sequence[str], dict[str, str]]  # a command line and its variables
 
@@ -73,8 +74,8 @@ def clients() -> Iterator[dict[str, dict[str, str]]]:
     token = secrets.token_hex(32)
     with node_with_jobs() as plain, node_with_jobs(token) as secured:
         url, login = f"https://{secured.all[0].address}", environment()
-        _, member = secured.all[0].request("POST", "/users", {"name": "ann", "role": "admin"})
-        contexts.save("bench", [url], member["token"], token_authority.of(token).pem, env=login)
+        _, user = secured.all[0].request("POST", "/users", {"name": "ann", "role": "admin"})
+        contexts.save("bench", [url], user["token"], token_authority.of(token).pem, env=login)
         yield {
             "HTTP": environment() | {"P2P_URL": plain.all[0].url},
             "TLS, login": login,
@@ -97,7 +98,7 @@ def main() -> None:
     starts = flags.parse_args().starts
     with clients() as ways:
         cases = {REFERENCE: reference()} | {
-            f"{words[0]}, {way}": ([P2PCTL, *words], env)
+            f"{' '.join(words[:2])}, {way}": ([P2PCTL, *words], env)
             for way, env in ways.items()
             for words in (*COMMANDS, *(OVER_HTTP_ONLY if way == "HTTP" else ()))
         }
