@@ -202,10 +202,12 @@ def _run(words: list[str]) -> int:
 
 
 def _preload() -> None:
-    from p2p.cli import app
+    from p2p.cli import app, direct
 
-    for module in (*PRELOADED, *(app.COMMANDS[command].module for command in COMMANDS)):
+    for module in (*PRELOADED, *(app.COMMANDS[name].module for name in COMMANDS if name not in direct.COMMANDS)):
         importlib.import_module(module)
+    for name in direct.COMMANDS:
+        direct.function_of(name)
 
 
 def _exit(code: int) -> NoReturn:
