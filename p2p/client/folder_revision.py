@@ -14,7 +14,7 @@ from pathlib import Path
 
 from p2p.client.folder_watch import changed_at
 from p2p.client.own_writes import Writes
-from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer.content import hash_bytes
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.tree import Entry, tree_of
@@ -79,7 +79,7 @@ class Revision:
 
     def _as_loaded(self, path: bytes) -> Entry:
         source, mode = self._loaded[path].read_bytes(), (self.seen.get(path) or self._before[path]).mode
-        return Entry(path, stat.S_IFREG | stat.S_IMODE(mode), len(source), chunks_of(source))
+        return Entry(path, stat.S_IFREG | stat.S_IMODE(mode), len(source), hash_bytes(source))
 
     @property
     def pinned(self) -> set[bytes]:
@@ -123,11 +123,6 @@ class Revision:
         with suppress(OSError):
             return sum(changed_at((self._top / os.fsdecode(path)).lstat())) >= self._writes.child_at_ns
         return True
-
-
-def chunks_of(content: bytes) -> bytes:
-    """As in `Entry.content`."""
-    return b"".join(digest_of(content[at : at + CHUNK_BYTES]) for at in range(0, len(content), CHUNK_BYTES))
 
 
 def _is_code(entry: Entry) -> bool:

@@ -44,9 +44,10 @@ from coordination.http.connection import Connection
 from coordination.job_warnings import first_of
 from p2p.client import call_writes, earlier_calls
 from p2p.client.folder import send_folder, send_times
-from p2p.client.folder_revision import Entries, Revision, chunks_of
+from p2p.client.folder_revision import Entries, Revision
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
 from p2p.client.own_writes import WriteRecorder, Writes, unrecorded
+from p2p.transfer.content import hash_bytes
 from p2p.transfer.sending import earlier_outputs
 from p2p.transfer.sending.choose import NEVER_SENT, Chosen
 
@@ -125,7 +126,7 @@ class PinnedFolder:
     def reloaded(self, entries: Entries, loads: int) -> list[bytes]:
         """The modules that the program has loaded after the first `loads`, in another version than `entries` have."""
         loaded = self._loaded_since(loads).items()
-        return [path for path, source in loaded if path not in entries or entries[path].content != chunks_of(source)]
+        return [path for path, source in loaded if path not in entries or entries[path].content != hash_bytes(source)]
 
     def _loaded_since(self, loads: int) -> dict[bytes, bytes]:
         if self._recorder is None or self.load_count <= loads:

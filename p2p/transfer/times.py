@@ -17,7 +17,7 @@ from types import MappingProxyType
 import msgpack
 
 from coordination.jobs.values.file_times import MAX_CHARS
-from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer.content import hash_bytes
 from p2p.transfer.tree import MAX_ENTRIES, Entry, Tree, tree_of
 
 VERSION = 1
@@ -62,8 +62,7 @@ def from_text(tree: Tree, text: str) -> Times:
 
 def as_tree(raw: bytes) -> Tree:
     """The tree of a single file whose content is these packed times."""
-    digests = (digest_of(raw[at : at + CHUNK_BYTES]) for at in range(0, len(raw), CHUNK_BYTES))
-    return tree_of([Entry(b"", stat.S_IFREG | 0o644, len(raw), b"".join(digests))])
+    return tree_of([Entry(b"", stat.S_IFREG | 0o644, len(raw), hash_bytes(raw))])
 
 
 def may_hold_times(tree: Tree) -> bool:

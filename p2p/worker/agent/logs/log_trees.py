@@ -26,7 +26,7 @@ from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.masking import Mask
 from p2p.runner.stream import CapturedStream, KeptRange
-from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
+from p2p.transfer.content import digest_of, hash_bytes, read_fully
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.inspection import python_stack
 from p2p.worker.reports import progress_log, report_file
@@ -124,8 +124,7 @@ class TreeWriter:
         different stamps differ, so one can be deleted while the other is being recorded. Raises OSError, and Missing if
         the store has lost a segment since `add`."""
         pack = msgpack.packb((VERSION, stamp, self._attempts))
-        digests = b"".join(digest_of(pack[at : at + CHUNK_BYTES]) for at in range(0, len(pack), CHUNK_BYTES))
-        entry = Entry(PACK, _MODE, len(pack), digests)
+        entry = Entry(PACK, _MODE, len(pack), hash_bytes(pack))
         tree = tree_of([entry, *self._segments])
         if self._store.check(tree.root):
             self._store.touch(tree.root)

@@ -12,7 +12,7 @@ from functools import cached_property
 from pathlib import Path
 
 from p2p.transfer import project_manifest
-from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer.content import hash_bytes
 from p2p.transfer.holes import copy_data
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
@@ -287,8 +287,7 @@ class SnapshotContents:
 
     def entry(self, path: bytes, data: bytes, mode: int = 0o644) -> Entry:
         """Stages a file in memory."""
-        digests = (digest_of(data[at : at + CHUNK_BYTES]) for at in range(0, len(data), CHUNK_BYTES))
-        entry = Entry(path, stat.S_IFREG | (mode & 0o777), len(data), b"".join(digests))
+        entry = Entry(path, stat.S_IFREG | (mode & 0o777), len(data), hash_bytes(data))
         self.contents[entry.object] = data
         return entry
 
