@@ -19,7 +19,7 @@ from config.credentials import without_sealed
 from config.urls import without_passwords
 from coordination.jobs.values.grid_syntax import Axes, Range, Rows, parse_range
 from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
-from coordination.wording import param_text as param_text
+from coordination.wording import param_text
 
 KEYS = ("grid", "samples", "seed")  # in the spec of an array, but not in those of its members
 MAX_NAME_CHARS = 200

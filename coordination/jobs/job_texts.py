@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from config import credentials
 from coordination.errors import InvalidInput
-from coordination.jobs.grids import fill, member_name, names_in, param_text
+from coordination.jobs.grids import fill, member_name, names_in
+from coordination.wording import param_text
 
 if TYPE_CHECKING:
     from coordination.jobs.job import JobSpec

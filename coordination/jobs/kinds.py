@@ -24,7 +24,6 @@ from config.documents import NO_LIMIT, USUAL_LIMIT, Unreadable
 from coordination.errors import InvalidInput
 from coordination.jobs import fields, kind_programs
 from coordination.jobs.field_types import Argument, NameTemplate, Number, Scalar, ShortWord, StrictModel, Text, Whole
-from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.jobs.requirements import Requires
@@ -36,7 +35,7 @@ from coordination.jobs.values import choices, grid_syntax, name_params
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.jobs.variants import Variants, Vary
-from coordination.wording import few
+from coordination.wording import few, param_text
 
 FILE_NAME = "jobs.yaml"
 MAX_APPLIED_BYTES = 256 << 10  # an applied file is one entry of the journal

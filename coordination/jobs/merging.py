@@ -12,10 +12,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
-from coordination.jobs.grids import labels_of, param_text
+from coordination.jobs.grids import labels_of
 from coordination.jobs.values.image_paths import own_cwd
 from coordination.jobs.values.kept_paths import NONE
 from coordination.jobs.values.output_paths import is_on_host
+from coordination.wording import param_text
 
 Fields = dict[str, Any]
 OF_GPU = ("gpu_memory_mb", "gpu_model", "gpu_share", "min_compute_capability")  # in `requires`

@@ -17,8 +17,9 @@ from config.credentials import SEALED
 from config.secret_names import CREDENTIALS_VARIABLE
 from coordination.jobs import provenance
 from coordination.jobs.fields import DECLARED
-from coordination.jobs.grids import param_text, placeholders_in
+from coordination.jobs.grids import placeholders_in
 from coordination.jobs.provenance import TEMPLATE, TEXTS
+from coordination.wording import param_text
 
 Seal = Callable[[str], str]  # returns the sealed value of a credential
 

@@ -11,7 +11,7 @@ from pydantic import Field, TypeAdapter, WrapValidator
 
 from config.credentials import NUMBER
 from coordination.jobs.field_types import Scalar, ShortWord, StrictModel
-from coordination.jobs.grids import param_text
+from coordination.wording import param_text
 
 MAX_ROWS = 1_000
 Row = Mapping[str, Any]

@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from config.typed import Place, join
-from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import ITERATION
 from coordination.jobs.values import choices
 from coordination.leader.submitting.flows import Flow, flow_of_series
 from coordination.queue.tables.files import MAX_VERSIONS
+from coordination.wording import param_text
 
 PAIRED = "vary: [{run: a, lr: 0.1}, {run: b, lr: 0.2}]"
 

@@ -15,7 +15,7 @@ from typing import Any
 from config import json_text
 from coordination.errors import InvalidInput
 from coordination.job_warnings import first_of
-from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, param_text
+from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.limits import MAX_JOB_BYTES
@@ -23,6 +23,7 @@ from coordination.jobs.values import output_paths
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.jobs.values.shell_commands import SHELLS
 from coordination.leader.submitting.validator import check_filled
+from coordination.wording import param_text
 
 MAX_COMPARED = 5_000  # members whose output paths are compared; a larger grid in one directory needs {array_index}
 _NOT_IN_PATHS = re.compile(r"[*?$\[\]{}]|^~|(?:^|/)\.{0,2}(?:/|\Z)")

@@ -15,9 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from coordination.jobs.grids import Grid, fill, names_in, param_text
+from coordination.jobs.grids import Grid, fill, names_in
 from coordination.jobs.values import grid_syntax, indexes, output_paths
 from coordination.jobs.values.image_paths import follows_docker
+from coordination.wording import param_text
 from p2p.transfer.sending.choose import OWN, Chosen, folders_above
 from p2p.transfer.sending.omitted import as_line
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from coordination.jobs.grids import param_text
+from coordination.wording import param_text
 from p2p.cli import job_specs, transfers
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command
 from p2p.cli.client import CliClient

@@ -10,10 +10,10 @@ from typing import Any
 from config.credentials import MASK
 from coordination.jobs.features import programs
 from coordination.jobs.fields import DECLARED
-from coordination.jobs.grids import param_text
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from coordination.jobs.values.sources import IN_PLACE
+from coordination.wording import param_text
 from p2p.features.environments import uv_run
 
 Body = dict[str, Any]

@@ -13,9 +13,9 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import PurePosixPath as Path
 
-from coordination.jobs.grids import param_text
 from coordination.jobs.values import resume_arguments
 from coordination.reads.resume_warnings import MOST_CHARS
+from coordination.wording import param_text
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots.resume_check.roles import essential
 
