@@ -31,7 +31,8 @@ from tests.support.platforms.builds import unpack
 STARTS = 20
 FINISHED_JOBS = 20
 RUNNING = str(FINISHED_JOBS + 1)  # the number of that job
-REFERENCE, REFERENCE_COMMIT = "0.6.0's connection", "c2a8f173"
+REFERENCE = "0.6.0's connection"
+REFERENCE_COMMIT = "c2a8f173"
 P2PCTL = str(Path(sys.executable).with_name("p2pctl"))
 COMMANDS = (("status",), ("jobs",), ("why", "1"), ("logs", RUNNING))
 OVER_HTTP_ONLY = (("why", RUNNING), ("--help",), ("submit", "--gpus=64", "--", "true"))
@@ -86,10 +87,11 @@ def clients() -> Iterator[dict[str, dict[str, str]]]:
 def measure(cases: dict[str, Case], starts: int) -> dict[str, tuple[float, float]]:
     """The median wall and CPU seconds of each case. A first round fills the caches."""
     _, *rounds = [{name: start(*case) for name, case in cases.items()} for _ in range(starts + 1)]
-    return {
-        name: (statistics.median(one[name][0] for one in rounds), statistics.median(one[name][1] for one in rounds))
-        for name in cases
-    }
+    medians = {}
+    for name in cases:
+        wall, cpu = zip(*(times[name] for times in rounds), strict=True)
+        medians[name] = statistics.median(wall), statistics.median(cpu)
+    return medians
 
 
 def main() -> None:
@@ -97,11 +99,10 @@ def main() -> None:
     flags.add_argument("--starts", type=int, default=STARTS)
     starts = flags.parse_args().starts
     with clients() as ways:
-        cases = {REFERENCE: reference()} | {
-            f"{' '.join(words[:2])}, {way}": ([P2PCTL, *words], env)
-            for way, env in ways.items()
-            for words in (*COMMANDS, *(OVER_HTTP_ONLY if way == "HTTP" else ()))
-        }
+        cases = {REFERENCE: reference()}
+        for way, env in ways.items():
+            commands = (*COMMANDS, *OVER_HTTP_ONLY) if way == "HTTP" else COMMANDS
+            cases |= {f"{' '.join(words[:2])}, {way}": ([P2PCTL, *words], env) for words in commands}
         medians = measure(cases, starts)
     least_wall, least_cpu = medians[REFERENCE]
     rows = [

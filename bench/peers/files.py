@@ -23,7 +23,8 @@ from bench.harness import ROOT, new_folder, report
 from bench.peers.file_tasks import Array
 from bench.peers.programs import environment_of, figures_of
 
-OURS, ONE_NODE = "ours", "ours, one node"
+OURS = "ours"
+ONE_NODE = "ours, one node"
 SLOTS_PER_CORE = 4  # our jobs request 0.25 CPUs
 RESULTS = {
     OURS: "flushed on two nodes",

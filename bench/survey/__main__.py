@@ -84,7 +84,7 @@ def survey(subject: Subject, options: argparse.Namespace, browser: Browser) -> t
 def _pause(bed: Bed) -> None:
     exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in bed.variables.items())
     (script := bed.folder / "enter.sh").write_text(f"{exports}cd {shlex.quote(str(bed.folder))}\n")
-    print(f"Nodes and runners: {bed.pids}. Source {script} to run rows. Press Enter to go on.", file=sys.stderr)
+    print(f"Nodes and runners: {bed.pids}. Source {script} to run rows. Press Enter to continue.", file=sys.stderr)
     sys.stdin.readline()
 
 

@@ -23,7 +23,8 @@ from bench.survey.rows import Cost, Row, Subject
 from tests.support.nodes import ClusterProcesses, runner_and_jobs
 
 PATIENCE_SECONDS = 600.0
-QUIET_SECONDS, QUIET_SHARE = 1.0, 0.05  # of a core, for each node
+QUIET_SECONDS = 1.0
+QUIET_SHARE = 0.05  # of a core, for each node
 LONGEST_SETTLING_SECONDS = 30.0
 SETTINGS = {"queue": {"lease_seconds": 3600}}  # scripted workers do not renew their leases
 # A process inherits its parent's peak memory, so a small one starts the client.

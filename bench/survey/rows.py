@@ -11,7 +11,8 @@ if TYPE_CHECKING:
     from bench.survey.bed import Bed
 
 TIMES = 10  # the large size, relative to the usual one
-LEVEL_GROWTH, LINEAR_GROWTH = 2.0, 12.0  # figures of a few milliseconds vary by up to a factor of two
+LEVEL_GROWTH = 2.0  # figures of a few milliseconds vary by up to a factor of two
+LINEAR_GROWTH = 12.0
 EVERYDAY_NODE_MS = 20.0
 
 

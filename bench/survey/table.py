@@ -33,7 +33,7 @@ YEAR = [
     p2pctl("jobs", EVERYDAY, "jobs"),
     python("jobs", EVERYDAY, f"{QUEUE}.list_jobs(limit=50)"),
     p2pctl("jobs-of-user", EVERYDAY, "jobs --user user0"),
-    p2pctl("jobs-of-new-user", EVERYDAY, "jobs --user nobody"),
+    p2pctl("jobs-of-new-user", EVERYDAY, "jobs --user newcomer"),
     p2pctl("jobs-of-group", EVERYDAY, "jobs --group group1 --state failed"),
     p2pctl("jobs-of-node", EVERYDAY, "jobs --node n2"),
     p2pctl("jobs-of-array", EVERYDAY, "jobs --array $ARRAY"),

@@ -1,8 +1,8 @@
 """A client's copy of the CA of its cluster token (`token_authority`).
 
 To compute that CA takes `cryptography`, which is slow to import. A client therefore keeps the certificate in its user's
-cache. The file has a MAC under the token, so whoever lacks the token cannot make the client trust another CA. A file
-that is missing or fails this check is written again.
+cache. The file has a MAC under the token, so a process without the token cannot make the client trust another CA. A
+file that is missing or fails this check is written again.
 """
 
 from __future__ import annotations

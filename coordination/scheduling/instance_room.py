@@ -115,8 +115,7 @@ class InstanceRoom:
         """Whether a decision joins an instance of its series, although a node without one has room now."""
         if need.nodes > 1 or pick.members[0][0] not in used or self._moves[pick.seq] >= MOST_MOVES:
             return False
-        nodes = (node for name, node in self._planner.candidates.nodes.items() if self._is_present(name))
-        return bool(FreeCapacity(nodes, self._planner.places).fitting(self.allowed(need), 1, without=used))
+        return bool(self._free_now().fitting(self.allowed(need), 1, without=used))
 
     def _may_take(self, room: FreeCapacity, need: Need, spots: list[Spot], running: Counter[str]) -> bool:
         series = series_of(need)
@@ -210,11 +209,13 @@ class InstanceRoom:
         services = (attempt for attempt in self._planner.usage if TRAITS["service"] in attempt.need.features)
         return [attempt for attempt in services if not attempt.stopping and attempt.seq not in self.temporary]
 
+    def _free_now(self) -> FreeCapacity:
+        nodes = (node for name, node in self._planner.candidates.nodes.items() if self._is_present(name))
+        return FreeCapacity(nodes, self._planner.places)
+
     def _beside(self, attempts: Iterable[RunningAttempt]) -> FreeCapacity:
         """What the nodes would have free if only these attempts ran."""
-        planner = self._planner
-        nodes = (node for name, node in planner.candidates.nodes.items() if self._is_present(name))
-        room = FreeCapacity(nodes, planner.places).emptied(planner.running)
+        room = self._free_now().emptied(self._planner.running)
         room.take(room.spots_of(attempts))
         return room
 

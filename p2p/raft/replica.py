@@ -1279,7 +1279,7 @@ class Replica:
             return
         # Free space can hover around its limit on every voter, whereas a leader that is behind serves no client at all.
         steady = self.election.room_after(now) if why == SHORT_OF_SPACE else self.timers.election
-        for p in (state.progress[heir] for heir in self._heirs()):
+        for p in (state.progress[voter] for voter in self._heirs()):
             is_heard = now - p.contact < self.election.timeout
             if p.priority > IMPAIRED_PRIORITY and is_heard and p.contact - p.steady_since >= steady:
                 state.handover = _Handover(p.voter, now + self.election.timeout, why=why)

@@ -97,8 +97,8 @@ def flags() -> dict[str, tuple[Any, str]]:
             kind = next(
                 (argument for argument in get_args(hint.__origin__) if argument is not type(None)), hint.__origin__
             )
-            for names in option.names[:1]:
-                found |= {name.removeprefix("--"): (kind, option.help) for name in names.split("/")}
+            if option.names:  # an argument has none
+                found |= {name.removeprefix("--"): (kind, option.help) for name in option.names[0].split("/")}
     return {flag: about for flag, about in found.items() if flag not in OF_COMMAND}
 
 

@@ -61,7 +61,8 @@ def pages(
     smaller `first` page. The later ones then grow."""
     left, cursor, most = limit, None, first
     while True:
-        size, most = min(left, most) if limit else most, min(4 * most, PAGE)
+        size = min(left, most) if limit else most
+        most = min(4 * most, PAGE)
         query = {**filters, "limit": str(size)} | ({"cursor": cursor} if cursor else {})
         response = ask(f"{path}?{urlencode(query)}")
         left, cursor = left - len(response["jobs"]), response["cursor"]
