@@ -409,21 +409,25 @@ async def from_elsewhere(
     added: Mapping[str, str] = NO_HEADERS,
 ) -> web.StreamResponse:
     """Relays `path` to a node that has the tree, adding the `added` headers. Falls back to `from_archive` if only the
-    archive has it. Raises Problem (404, 503)."""
+    archive has it. Raises Problem: 404, or 503 if a live node that may have the tree has not responded."""
     node_context = context(request)
+    silence = ""
     if DIRECT not in request.headers:
         for node in await node_context.files.possible_holders(root):
             if node != node_context.settings.node_id and node_context.cluster.knows(node):
                 try:
                     return await relay(request, node, path, added=added)
-                except ProblemError:
-                    continue  # unreachable, or it has deleted the tree
+                except ProblemError as problem:
+                    if NOT_HERE not in problem.headers and node in node_context.files.others():
+                        silence = silence or problem.detail
         if (archive := node_context.files.archive) is not None:
             with archived.errors():
                 tree = await in_thread(archive.find, root)
             if tree is not None:
                 return await from_archive(archive, tree)
     absence = None if DIRECT in request.headers else await node_context.files.absence(root)
+    if silence and absence is None:
+        raise ProblemError(503, silence, field="root")
     detail = absence.about(root) if absence else f"no node that can be reached has the files {root[:12]}"
     raise ProblemError(404, detail, field="root", headers={NOT_HERE: "1"})
 

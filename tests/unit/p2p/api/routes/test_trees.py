@@ -163,6 +163,16 @@ async def test_tree_is_served_by_its_holder_or_relayed(tmp_path: Path, large: Sc
         assert (await nodes.a.ask("GET", f"/trees/{root}")).status == 404
 
 
+async def test_live_holder_that_does_not_respond_is_not_reported_as_absent(tmp_path: Path, large: Scanned) -> None:
+    """A client retries after 503, and gives up after 404."""
+    async with boxes(tmp_path, "a b") as nodes:
+        nodes.b.files.store.add(large.tree, large.files, link=False)
+        nodes.a.cluster.ways["b"] = (None, ())
+        response = await nodes.a.ask("GET", f"/trees/{large.tree.root}/parts?parts=0")
+        assert response.status == 503
+        assert response.body["detail"].startswith("node b is unreachable")
+
+
 async def test_tree_is_served_over_tls(tmp_path: Path, large: Scanned) -> None:
     """TLS connections cannot use sendfile."""
     authority = Authority(tmp_path / "ca")
