@@ -67,6 +67,19 @@ CREATE INDEX IF NOT EXISTS jobs_cached ON jobs (unique_key) WHERE unique_key >= 
 CREATE INDEX IF NOT EXISTS arrays_cached ON arrays (unique_key) WHERE unique_key >= 'cache:' AND unique_key < 'cache;';
 CREATE INDEX IF NOT EXISTS jobs_of_services ON jobs (unique_key) WHERE unique_key >= 'service:' AND unique_key < 'service;';
 CREATE INDEX IF NOT EXISTS jobs_warned ON jobs (seq) WHERE state = 'completed' AND error IS NOT NULL;
+-- These omit the members of arrays. Queries must repeat their expressions, which coordination/reads/owners has.
+-- A spec that SQLite cannot parse must not stop the state machine.
+CREATE INDEX IF NOT EXISTS singles_done ON jobs (state, finished_ms, seq)
+    WHERE finished_ms IS NOT NULL AND instr(id, '.') = 0;
+CREATE INDEX IF NOT EXISTS singles_done_of_user ON jobs (
+    iif(json_error_position(CAST(spec AS TEXT)), NULL, CAST(spec AS TEXT) ->> '$.user'), state, finished_ms, seq
+) WHERE finished_ms IS NOT NULL AND instr(id, '.') = 0;
+CREATE INDEX IF NOT EXISTS singles_by_name ON jobs (
+    iif(json_error_position(CAST(spec AS TEXT)), NULL, CAST(spec AS TEXT) ->> '$.name'), seq
+) WHERE instr(id, '.') = 0 AND instr(spec, '"name"');
+CREATE INDEX IF NOT EXISTS singles_by_component ON jobs (
+    iif(json_error_position(CAST(spec AS TEXT)), NULL, CAST(spec AS TEXT) ->> '$.component.name'), seq
+) WHERE instr(id, '.') = 0 AND instr(spec, '"component"');
 CREATE TABLE IF NOT EXISTS lists (list INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE, ids TEXT NOT NULL, jobs INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS parts (n INTEGER PRIMARY KEY, body BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS files (

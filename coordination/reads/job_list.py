@@ -8,7 +8,6 @@ list is filtered by more than the user.
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from heapq import merge
 from operator import itemgetter
@@ -18,7 +17,7 @@ from coordination.jobs.outcome import is_part
 from coordination.jobs.received import as_record
 from coordination.jobs.records import ArrayRow, ArraySummary, JobRecord
 from coordination.queue.arrays import STATES, standing
-from coordination.reads.owners import Execute, condition, owners
+from coordination.reads.owners import IS_SINGLE, Execute, condition, indexed_field, needle_for, owners
 
 OVER, WAITS, RUNS = range(3)  # the parts, from the last to the first
 STATES_OF = {RUNS: ("running", "claimed"), WAITS: ("pending", "waiting"), OVER: ("completed", "failed", "cancelled")}
@@ -56,7 +55,6 @@ class _Array(NamedTuple):
     """The fields of an array that sorting and filtering need."""
 
     seq: int
-    last: int  # the number of its last member
     id: str
     kind: str
     group: str
@@ -105,65 +103,77 @@ class JobListQuery:
     def _rows(self, filters: Mapping[str, str], after: RowSortKey) -> Iterator[tuple[RowSortKey, str | None]]:
         """Yields (place, id) for the rows after `after`. The id is that of an array, "" for a job, or None when the
         scan limit is reached at this place."""
-        arrays = self._arrays()
+        arrays = self._arrays(filters.get("user"))
         wanted = filters.get("state")
         for part in range(after.part, -1, -1):
             states = [state for state in STATES_OF[part] if wanted in (None, state)]
             if not states:
                 continue
             begin = after if part == after.part else RowSortKey(part, LAST, LAST)
-            rows = [self._singles(state, begin, filters, arrays) for state in states]
+            singles = self._finished_singles if part == OVER else self._unfinished_singles
+            rows = [singles(state, begin, filters) for state in states]
             chosen = (row for row in _chosen(arrays, begin, filters) if self._is_owned(row[1], filters.get("user")))
             yield from merge(chosen, *rows, key=itemgetter(0), reverse=True)
 
     def _is_owned(self, array: str, user: str | None) -> bool:
         return user is None or owners(self._execute, [array])[array] == user
 
-    def _singles(
-        self, state: str, after: RowSortKey, filters: Mapping[str, str], arrays: list[_Array]
+    def _finished_singles(
+        self, state: str, after: RowSortKey, filters: Mapping[str, str]
     ) -> Iterator[tuple[RowSortKey, str | None]]:
-        """The jobs in one state that are not array members."""
-        fits = condition(filters)
-        over = after.part == OVER
+        """The jobs in one final state that are not array members."""
+        index = "singles_done WHERE"
+        if "user" in filters:
+            index = f"singles_done_of_user WHERE {indexed_field('user')} = :user AND"
         scan = (
-            f"SELECT finished_ms, seq, {fits} FROM jobs INDEXED BY jobs_done WHERE state = :state "  # noqa: S608
-            "AND state IN ('completed', 'failed', 'cancelled') AND finished_ms <= :at_ms "
-            "AND (finished_ms, seq) < (:at_ms, :seq) ORDER BY finished_ms DESC, seq DESC"
-            if over
-            else f"SELECT 0, seq, {fits} FROM jobs INDEXED BY jobs_by_state WHERE state = :state "  # noqa: S608
-            "AND seq < :seq ORDER BY seq DESC"
+            f"SELECT finished_ms, seq, {condition(filters)} FROM jobs INDEXED BY {index} state = :state "  # noqa: S608
+            f"AND {IS_SINGLE} AND finished_ms <= :at_ms AND (finished_ms, seq) < (:at_ms, :seq) "
+            "ORDER BY finished_ms DESC, seq DESC"
         )
-        firsts, left, looking = [array.seq for array in arrays], SCAN_LIMIT, True
-        below = after.seq
-        while looking:
-            looking = False
-            values = {**filters, "state": state, "at_ms": after.at_ms, "seq": below}
-            for at_ms, seq, hit in self._execute(scan, values):
-                before = bisect_left(firsts, seq) - 1
-                is_member = before >= 0 and seq <= arrays[before].last
-                if hit and not is_member:
-                    yield RowSortKey(after.part, at_ms, seq), ""
-                left -= 1
-                if not left:
-                    yield RowSortKey(after.part, at_ms, seq), None
-                    return
-                if is_member and not over:  # skip the rest of its array
-                    below, looking = firsts[before], True
-                    break
+        values = {**filters, "state": state, "at_ms": after.at_ms, "seq": after.seq}
+        for examined, (at_ms, seq, hit) in enumerate(self._execute(scan, values), 1):
+            if hit:
+                yield RowSortKey(OVER, at_ms, seq), ""
+            if examined == SCAN_LIMIT:
+                yield RowSortKey(OVER, at_ms, seq), None
+                return
 
-    def _arrays(self) -> list[_Array]:
-        """All arrays, sorted by number. There are few compared with jobs."""
+    def _unfinished_singles(
+        self, state: str, after: RowSortKey, filters: Mapping[str, str]
+    ) -> Iterator[tuple[RowSortKey, str | None]]:
+        """The jobs in one other state that are not array members."""
+        scan = (
+            f"SELECT seq, {IS_SINGLE}, {condition(filters)} FROM jobs INDEXED BY jobs_by_state "  # noqa: S608
+            "WHERE state = :state AND seq < :seq ORDER BY seq DESC"
+        )
+        values = {**filters, "state": state, "seq": after.seq}
+        rows = self._execute(scan, values)
+        for examined in range(1, SCAN_LIMIT + 1):
+            if (row := next(rows, None)) is None:
+                return
+            seq, is_single, hit = row
+            if not is_single:  # skip the rest of its array
+                (seq,) = self._execute("SELECT max(seq) FROM arrays WHERE seq < ?", (seq,)).fetchone()
+                rows = self._execute(scan, values | {"seq": seq})
+            elif hit:
+                yield RowSortKey(after.part, 0, seq), ""
+            if examined == SCAN_LIMIT:
+                yield RowSortKey(after.part, 0, row[0]), None
+
+    def _arrays(self, user: str | None) -> list[_Array]:
+        """All arrays, or at least those of `user`. There are few compared with jobs."""
         query = (
             "SELECT seq, size, id, kind, grp, state, finished_ms, blockers, closed, made, waiting, pending, claimed, "
-            "running, completed, failed, cancelled FROM arrays ORDER BY seq"
+            "running, completed, failed, cancelled FROM arrays WHERE ?1 IS NULL OR instr(template, ?1)"
         )
+        rows = self._execute(query, (None if user is None else needle_for(user),))
         found = []
-        for seq, size, id, kind, group, state, finished, blockers, closed, made, *counted in self._execute(query, ()):
+        for seq, size, id, kind, group, state, finished, blockers, closed, made, *counted in rows:
             counts = dict(zip(STATES, counted, strict=True))
             to_come = 0 if closed or state else size - made
             counts["cancelled"] += size - made - to_come
             now = standing(state, blockers, counts)
-            found.append(_Array(seq, seq + size, id, kind, group, now, finished, counts, to_come))
+            found.append(_Array(seq, id, kind, group, now, finished, counts, to_come))
         return found
 
 

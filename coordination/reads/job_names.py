@@ -1,17 +1,17 @@
 """Finds jobs, arrays and services by name, and a user's last submission.
 
-Only a service's name has an index, because one for all jobs would slow down every submission. A search reads the
-newest jobs in slices, so that other queries can run in between. It skips the members of arrays, which are addressed
-through their array.
+A search reads the newest jobs in slices, so that other queries can run in between. A search for one name reads only
+the jobs that an index lists under it. The members of arrays are skipped, because they are addressed through their array.
 """
 
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from heapq import merge
+from operator import itemgetter
+from typing import Any, NamedTuple
 
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.provenance import INDIRECT
@@ -21,22 +21,29 @@ from coordination.jobs.values import services
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.specs import of_template
-from coordination.reads.owners import Execute
+from coordination.reads.owners import IS_SINGLE, Execute, indexed_field, needle_for
 
 SLICE = 10_000  # jobs and arrays examined per query
 MOST_SLICES = 25
 MOST_LISTED = 6  # of the newest jobs with one name, and of the unfinished ones
 MOST_NAMES = 500
-_AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON never escapes
-_JOBS = (
-    "SELECT seq, iif(instr(spec, ?1), json_array(id, state, created_ms, "
-    "json_extract(CAST(spec AS TEXT), '$.name', '$.user', '$.component', ?2)), NULL) "
-    "FROM jobs WHERE seq > ?3 AND seq < ?4 ORDER BY seq DESC"
+_FIELDS = (
+    "json_array(id, state, created_ms, "
+    f"json_extract(CAST(spec AS TEXT), '$.name', '$.user', '$.component', '$.{INDIRECT}'))"
 )
+_JOBS = f"SELECT seq, iif(instr(spec, ?), {_FIELDS}, NULL) FROM jobs WHERE seq > ? AND seq < ? ORDER BY seq DESC"  # noqa: S608
+_JOBS_NAMED = f"""
+SELECT seq, {_FIELDS} FROM jobs INDEXED BY singles_by_name
+WHERE {indexed_field("name")} = ?1 AND seq < ?2 AND {IS_SINGLE} AND instr(spec, '"name"')
+UNION SELECT seq, {_FIELDS} FROM jobs INDEXED BY singles_by_component
+WHERE {indexed_field("component.name")} = ?1 AND seq < ?2 AND {IS_SINGLE} AND instr(spec, '"component"')
+ORDER BY seq DESC"""  # noqa: S608 - constants
 _ARRAYS = (
     "SELECT seq, size, id, indexes, created_ms, template, state, blockers, "  # noqa: S608 - constants
-    f"{', '.join(STATES)} FROM arrays WHERE seq < ? ORDER BY seq DESC"
+    f"{', '.join(STATES)} FROM arrays WHERE seq < ?"
 )
+# Lists show an array's name with its indexes in place of the placeholder.
+_ARRAYS_NAMED = f"{_ARRAYS} AND (instr(template, ?) OR instr(?, indexes)) ORDER BY seq DESC"
 
 MOST_ENDED = 10  # the newest services of one name
 # The range of keys repeats the condition of the partial index, so that SQLite uses it.
@@ -78,8 +85,11 @@ class NameSearch:
     def step(self, execute: Execute) -> bool:
         """Examines the next slice, on the thread of a `QueueReader`. Returns whether another one should follow."""
         self._slices += 1
-        needle = max(_AS_STORED.findall(self.name or self.user or ""), key=len, default='"').encode()
-        for examined, (number, found) in enumerate(_newest(execute, self._before, needle), 1):
+        if self.name is None:
+            candidates = _newest(execute, self._before, needle_for(self.user or ""))
+        else:
+            candidates = _newest_named(execute, self._before, self.name)
+        for examined, (number, found) in enumerate(candidates, 1):
             self._before = number
             if found is not None and self.user in (None, found.job["user"]) and self._add(*found):
                 self._is_complete = self.last or self.name is not None
@@ -108,25 +118,37 @@ class NameSearch:
 
 def _newest(execute: Execute, before: int, needle: bytes) -> Iterator[tuple[int, _Candidate | None]]:
     """(number, record) of the jobs and arrays below number `before`. A job whose spec lacks `needle` has no record."""
-    for seq, size, id, indexes, created_ms, template, state, blockers, *counts in execute(_ARRAYS, (before,)):
-        yield from _jobs(execute, seq + size, before, needle)
-        spec = of_template(template)
-        state_now, name = standing(state, blockers, dict(zip(STATES, counts, strict=True))), spec.get("name")
-        shown = name and name.replace(PLACEHOLDER, indexes)
-        job = _named(seq, id, state_now, created_ms, shown, spec.get("user"), indexes)
-        yield seq, _candidate(job, name, spec.get("component"), is_indirect=spec.get("indirect", False))
+    for row in execute(f"{_ARRAYS} ORDER BY seq DESC", (before,)):
+        seq, size = row[:2]
+        yield from map(_job, execute(_JOBS, (needle, seq + size, before)))
+        yield _array(row)
         before = seq
-    yield from _jobs(execute, 0, before, needle)
+    yield from map(_job, execute(_JOBS, (needle, 0, before)))
 
 
-def _jobs(execute: Execute, after: int, before: int, needle: bytes) -> Iterator[tuple[int, _Candidate | None]]:
-    for seq, fields in execute(_JOBS, (needle, f"$.{INDIRECT}", after, before)):
-        if fields:
-            id, state, created_ms, (name, user, component, is_indirect) = json.loads(fields)
-            job = _named(seq, id, state, created_ms, name, user, None)
-            yield seq, _candidate(job, name, component, is_indirect=is_indirect)
-        else:
-            yield seq, None
+def _newest_named(execute: Execute, before: int, name: str) -> Iterator[tuple[int, _Candidate | None]]:
+    """As `_newest`, for those that may have this name."""
+    jobs = map(_job, execute(_JOBS_NAMED, (name, before)))
+    arrays = map(_array, execute(_ARRAYS_NAMED, (before, needle_for(name), name)))
+    return iter(merge(jobs, arrays, key=itemgetter(0), reverse=True))
+
+
+def _job(row: tuple[int, str | None]) -> tuple[int, _Candidate | None]:
+    seq, fields = row
+    if fields is None:
+        return seq, None
+    id, state, created_ms, (name, user, component, is_indirect) = json.loads(fields)
+    job = _named(seq, id, state, created_ms, name, user, None)
+    return seq, _candidate(job, name, component, is_indirect=is_indirect)
+
+
+def _array(row: tuple[Any, ...]) -> tuple[int, _Candidate | None]:
+    seq, _size, id, indexes, created_ms, template, state, blockers, *counts = row
+    spec = of_template(template)
+    name = spec.get("name")
+    state_now = standing(state, blockers, dict(zip(STATES, counts, strict=True)))
+    job = _named(seq, id, state_now, created_ms, name and name.replace(PLACEHOLDER, indexes), spec.get("user"), indexes)
+    return seq, _candidate(job, name, spec.get("component"), is_indirect=spec.get("indirect", False))
 
 
 def _candidate(job: NamedJob, name: str | None, component: ComponentField | None, *, is_indirect: bool) -> _Candidate:

@@ -1,10 +1,11 @@
 """The owners of jobs and arrays. The owner is the `user` of the spec.
 
-There is no index, because it would slow down every submission. A filter costs about a microsecond per job.
+Only finished jobs outside arrays have an index by owner. For the others, a filter costs about a microsecond per job.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -15,7 +16,25 @@ _COLUMNS = {"state": "state", "kind": "kind", "grp": "grp", "worker": "worker", 
 _OF_JOB = f"SELECT {USER} FROM jobs WHERE id = ?"  # noqa: S608 - a constant
 SCAN_LIMIT = 20_000  # jobs examined per query
 
+IS_SINGLE = "instr(id, '.') = 0"  # a row of ``jobs`` is not a member of an array
+_AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON never escapes
+
 Execute = Callable[[str, Any], Any]
+
+
+def indexed_field(path: str) -> str:
+    """A field of a job's spec, in the words of the indexes ``singles_*``."""
+    return f"iif(json_error_position(CAST(spec AS TEXT)), NULL, CAST(spec AS TEXT) ->> '$.{path}')"
+
+
+def unescaped_parts(text: str) -> list[str]:
+    """The parts of a text that a stored spec contains literally if it has this text."""
+    return _AS_STORED.findall(text)
+
+
+def needle_for(text: str) -> bytes:
+    """Bytes that every spec and template with this text contains, so that the others need not be parsed."""
+    return max(unescaped_parts(text), key=len, default='"').encode()
 
 
 def condition(filters: Mapping[str, str]) -> str:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import heapq
 import json
 import os
-import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -81,7 +80,7 @@ from coordination.reads.job_names import NameSearch, ended_services, services_na
 from coordination.reads.lags import LagReads
 from coordination.reads.next_attempts import next_attempts, pending_specs
 from coordination.reads.numbers import JobNumbers
-from coordination.reads.owners import OwnedJobs, condition, owners
+from coordination.reads.owners import OwnedJobs, condition, owners, unescaped_parts
 from coordination.reads.saved_work import standings
 from coordination.reads.series import SeriesReads
 from coordination.reads.sources import SourceReads, shown_pipeline
@@ -99,7 +98,6 @@ T = TypeVar("T")
 # The (term, index) of the newest applied entry in each query result that a task has received.
 ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", default=None)
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
-_AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
 # The SQL prefilter of a text search, a hundred times cheaper per row than building a record. It never drops a match,
 # but may keep rows that contain the text in a field that is not searched.
 _FILTER = "({})".format(
@@ -110,7 +108,7 @@ _FILTER = "({})".format(
 def _pattern(text: str) -> str:
     """The LIKE pattern for rows that contain `text`, built from the parts of it that JSON does not escape. A ``%`` or
     ``_`` in the text matches extra rows, which `says` then drops."""
-    return "%".join(["", *_AS_STORED.findall(text), ""])
+    return "%".join(["", *unescaped_parts(text), ""])
 
 
 def says(record: JobRecord, needle: str) -> bool:

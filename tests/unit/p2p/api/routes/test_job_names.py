@@ -29,5 +29,5 @@ async def test_search_finds_own_jobs_across_slices_and_skips_members(
     assert await found(f"name={quote(NAME)}&mine=1") == ([2, 1], True)
     assert await found("name=child&mine=1") == ([7], True)
     assert await found("last=1&mine=1") == ([6], True)
-    monkeypatch.setattr(job_names, "MOST_SLICES", 4)
+    monkeypatch.setattr(job_names, "MOST_SLICES", 2)
     assert await found(f"name={quote(NAME)}") == ([8, 2], False)
