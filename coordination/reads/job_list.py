@@ -8,8 +8,9 @@ list is filtered by more than the user.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import merge
+from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -103,8 +104,8 @@ class JobListQuery:
     def _rows(self, filters: Mapping[str, str], after: RowSortKey) -> Iterator[tuple[RowSortKey, str | None]]:
         """Yields (place, id) for the rows after `after`. The id is that of an array, "" for a job, or None when the
         scan limit is reached at this place."""
-        arrays = self._arrays(filters.get("user"))
-        wanted = filters.get("state")
+        wanted, user = filters.get("state"), filters.get("user")
+        unfinished = list(self._arrays("finished_ms IS NULL", user))
         for part in range(after.part, -1, -1):
             states = [state for state in STATES_OF[part] if wanted in (None, state)]
             if not states:
@@ -112,7 +113,11 @@ class JobListQuery:
             begin = after if part == after.part else RowSortKey(part, LAST, LAST)
             singles = self._finished_singles if part == OVER else self._unfinished_singles
             rows = [singles(state, begin, filters) for state in states]
-            chosen = (row for row in _chosen(arrays, begin, filters) if self._is_owned(row[1], filters.get("user")))
+            arrays: Iterable[tuple[RowSortKey, str]] = sorted(_chosen(unfinished, begin, filters), reverse=True)
+            if part == OVER:
+                finished = self._arrays("finished_ms IS NOT NULL ORDER BY finished_ms DESC, seq DESC", user)
+                arrays = chain(arrays, _chosen(finished, begin, filters))
+            chosen = (row for row in arrays if self._is_owned(row[1], user))
             yield from merge(chosen, *rows, key=itemgetter(0), reverse=True)
 
     def _is_owned(self, array: str, user: str | None) -> bool:
@@ -160,27 +165,25 @@ class JobListQuery:
             if examined == SCAN_LIMIT:
                 yield RowSortKey(after.part, 0, row[0]), None
 
-    def _arrays(self, user: str | None) -> list[_Array]:
-        """All arrays, or at least those of `user`. There are few compared with jobs."""
+    def _arrays(self, selection: str, user: str | None) -> Iterator[_Array]:
+        """The arrays that this SQL selects. With `user`, most of the other users' arrays are left out."""
         query = (
-            "SELECT seq, size, id, kind, grp, state, finished_ms, blockers, closed, made, waiting, pending, claimed, "
-            "running, completed, failed, cancelled FROM arrays WHERE ?1 IS NULL OR instr(template, ?1)"
+            "SELECT seq, size, id, kind, grp, state, finished_ms, blockers, closed, made, "  # noqa: S608 - constants
+            f"{', '.join(STATES)} FROM arrays WHERE (?1 IS NULL OR instr(template, ?1)) AND {selection}"
         )
         rows = self._execute(query, (None if user is None else needle_for(user),))
-        found = []
         for seq, size, id, kind, group, state, finished, blockers, closed, made, *counted in rows:
             counts = dict(zip(STATES, counted, strict=True))
             to_come = 0 if closed or state else size - made
             counts["cancelled"] += size - made - to_come
-            now = standing(state, blockers, counts)
-            found.append(_Array(seq, id, kind, group, now, finished, counts, to_come))
-        return found
+            yield _Array(seq, id, kind, group, standing(state, blockers, counts), finished, counts, to_come)
 
 
-def _chosen(arrays: list[_Array], after: RowSortKey, filters: Mapping[str, str]) -> list[tuple[RowSortKey, str]]:
-    """The arrays in one part of the list that pass the filters, in order."""
+def _chosen(
+    arrays: Iterable[_Array], after: RowSortKey, filters: Mapping[str, str]
+) -> Iterator[tuple[RowSortKey, str]]:
+    """The arrays in one part of the list that pass the filters."""
     wanted = filters.get("state")
-    places = []
     for array in arrays:
         if filters.get("kind", array.kind) != array.kind or filters.get("grp", array.group) != array.group:
             continue
@@ -190,5 +193,4 @@ def _chosen(arrays: list[_Array], after: RowSortKey, filters: Mapping[str, str])
         # An unfinished array sorts first among finished jobs.
         place = RowSortKey(part, (array.finished_ms or LAST) if part == OVER else 0, array.seq)
         if part == after.part and place < after:
-            places.append((place, array.id))
-    return sorted(places, reverse=True)
+            yield place, array.id
