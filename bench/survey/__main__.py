@@ -47,6 +47,7 @@ def run_rows(bed: Bed, rows: Sequence[Row], errors: dict[Row, str]) -> dict[Row,
     costs: defaultdict[Row, list[Cost]] = defaultdict(list)
     for turn in turns_of(rows):
         bed.settle()
+        bed.find_leader()
         for row in turn:
             if row in errors or any(cost.node_ms + cost.client_ms > LONG_MS for cost in costs[row]):
                 continue

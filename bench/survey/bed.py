@@ -65,9 +65,13 @@ class Bed:
             node.environment |= {name: self.variables[name] for name in ("PATH", "PYTHONPATH")}
 
     def start(self) -> None:
-        """Starts the nodes. Clients talk to the leader, so that neither size pays for forwarding."""
         self.cluster.start(voters=len(self.cluster.all))
-        self.variables["P2P_URL"] = self.cluster.leader().url
+        self.find_leader()
+
+    def find_leader(self) -> None:
+        """Clients talk to the leader, so that neither size pays for forwarding."""
+        if any(node.running for node in self.cluster.all):
+            self.variables["P2P_URL"] = self.cluster.leader().url
 
     def measure(self, row: Row) -> Cost:
         """Runs a row. A write lasts until the nodes are quiet again."""

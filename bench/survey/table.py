@@ -89,6 +89,8 @@ YEAR = [
     p2pctl("tag", LEVEL, "files tag games@2 good").writes(),
     p2pctl("drop", LEVEL, "files drop games@3").writes(),
     p2pctl("rollback", LINEAR, "files rollback games@2 --dry-run").writes(),
+    # After a restart, a node's first deletion counts the references to all its stored files.
+    p2pctl("first-rm", LINEAR, "jobs rm $JOB").writes(),
     p2pctl("rm", LEVEL, "jobs rm $ARRAY").writes(),
     p2pctl("new-leader", LINEAR, "cluster transfer").writes(),
 ]

@@ -9,6 +9,8 @@ import asyncio
 import time
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
+from heapq import nlargest
+from operator import attrgetter
 from typing import Annotated, Any, NotRequired, cast
 
 from aiohttp import web
@@ -134,7 +136,7 @@ async def usage_of_node(request: web.Request) -> Json[_OwnUsage]:
 async def _usage_here(node_context: Context) -> _OwnUsage:
     files = node_context.files
     disk = await asyncio.to_thread(disk_space.usage, files.store.folder)
-    largest = sorted(files.store.held(), key=lambda held: -held.size)[:LARGE_TREES]
+    largest = nlargest(LARGE_TREES, files.store.held(), key=attrgetter("size"))
     return {
         "used_bytes": files.store.used_bytes,
         "limit_bytes": int(disk.total * files.settings.disk_share),
