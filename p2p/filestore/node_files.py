@@ -324,6 +324,11 @@ class NodeFiles:
         """The file list of a tree, from this node or another. Raises Unavailable."""
         return (await self._known_anywhere(root)).tree
 
+    async def numbered_anywhere(self, root: str) -> Parts:
+        """The parts of a tree, from this node or another. Raises Unavailable."""
+        known = await self._known_anywhere(root)
+        return await self.run(lambda: known.parts)
+
     async def _known_anywhere(self, root: str) -> _Known:
         if (known := self._known.get(root)) is not None:
             return known

@@ -49,6 +49,7 @@ class Parts:
     """The chunks of one tree, by number."""
 
     def __init__(self, tree: Tree) -> None:
+        self.tree = tree
         by_id: dict[str, Entry] = {}
         for entry in tree.entries:
             if entry.size:  # only a file has one

@@ -29,11 +29,12 @@ class _Slice(NamedTuple):
 class TreeReader:
     """For one thread at a time. Every chunk is checked against its digest."""
 
-    def __init__(self, root: str, store: Store, sources: Sequence[Address]) -> None:
-        """`sources` are asked in this order for what the store lacks. Raises Unavailable."""
+    def __init__(self, root: str, store: Store, sources: Sequence[Address], parts: Parts | None = None) -> None:
+        """`sources` are asked in this order for what the store lacks. The tree's list is read unless the caller has its
+        `parts`. Raises Unavailable."""
         self._store, self._sources = store, list(sources)
-        self.tree = self._list(root)
-        self._parts = Parts(self.tree)
+        self._parts = Parts(self._list(root)) if parts is None else parts
+        self.tree = self._parts.tree
 
     def _list(self, root: str) -> Tree:
         with suppress(Missing):

@@ -135,7 +135,7 @@ async def _open(node_context: Context, root: str) -> TreeReader:
     """Raises Unavailable."""
     files = node_context.files
     sources = files.addresses(await files.possible_holders(root)) + files.archive_addresses()
-    return await in_thread(TreeReader, root, files.store, sources)
+    return TreeReader(root, files.store, sources, await files.numbered_anywhere(root))
 
 
 def _path(request: web.Request) -> bytes | None:
