@@ -26,6 +26,7 @@ log = logging.getLogger(__name__)
 STOP_SECONDS = 2.0  # how long `stop` waits for a reading in progress
 DOUBT_SECONDS = 1.0  # between readings while a fault is not confirmed
 READINGS_PER_PROBE = 6
+FIRST_PROBE_SECONDS = 10.0  # a restarted node renews no lease of its running jobs while `start` waits
 
 
 class _Repeater:
@@ -100,13 +101,13 @@ class GpuSampler:
 
     def start(self) -> None:
         """Starts the thread, and waits for the first reading and probe, so that no job gets a GPU that fails them. It
-        waits no longer than the deadline."""
+        waits no longer than the deadline, and at most `FIRST_PROBE_SECONDS` for the probe."""
         first, probed, until = self._sampler.request(), self._prober.request(), self._clock() + self._deadline
         self._sampler.thread.start()
         with suppress(TimeoutError):
             first.result(self._deadline)
             if self._prober.thread.is_alive():
-                probed.result(until - self._clock())
+                probed.result(min(until - self._clock(), FIRST_PROBE_SECONDS))
 
     def stop(self) -> bool:
         """Stops the threads, and returns False if a reading hangs. Blocks briefly."""

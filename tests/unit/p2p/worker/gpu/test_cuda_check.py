@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -128,6 +129,25 @@ def test_first_reading_has_the_verdict(cuda, sampler):
     cuda.show([A, B], 802)
     sampler.start()
     assert not any(gpu.healthy for gpu in sampler.reading.gpus)
+
+
+def test_slow_check_does_not_delay_a_restart_for_the_whole_deadline_of_nvml(monkeypatch):
+    released, finished = threading.Event(), threading.Event()
+
+    def init_cuda(seconds):
+        released.wait(HUNG)
+        finished.set()
+        return 0
+
+    monkeypatch.setattr(cuda_check, "init_cuda", init_cuda)
+    monkeypatch.setattr("p2p.worker.gpu.sampler.FIRST_PROBE_SECONDS", 0.01)
+    sampler = GpuSampler(lambda: TWO, probe=lambda: None, cuda=CudaCheck(), deadline_seconds=3_600)
+    try:
+        sampler.start()
+        assert not finished.is_set()
+    finally:
+        sampler.stop()
+        released.set()
 
 
 async def test_early_crash_has_cuda_checked(cuda, sampler):
