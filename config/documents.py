@@ -158,7 +158,10 @@ def _composed(text: str, loader_name: str, limit: AliasLimit) -> Iterator[tuple[
     """Yields PyYAML's loader and root node, if the text is within the limits. Turns its errors into Unreadable."""
     import yaml  # lazy: the import would take a third of the start time of `p2pctl`
 
-    loader = _depth_limited(getattr(yaml, f"C{loader_name}", getattr(yaml, loader_name)))(text)
+    try:
+        loader = _depth_limited(getattr(yaml, f"C{loader_name}", getattr(yaml, loader_name)))(text)
+    except UnicodeEncodeError:  # Python keeps the undecodable bytes of a command line as surrogates
+        raise Unreadable("is not valid UTF-8") from None
     try:
         root = loader.get_single_node()
         if root is not None and "*" in text:

@@ -128,6 +128,12 @@ def test_standard_value_has_the_types_and_aliases_of_standard_yaml() -> None:
         documents.parse_standard("2027-13-01")
 
 
+@pytest.mark.parametrize("read", [parse, documents.parse_standard])
+def test_undecodable_byte_of_a_command_line_is_rejected(read) -> None:
+    with pytest.raises(Unreadable, match="not valid UTF-8"):
+        read("caf\udce9")
+
+
 def test_depth_limit_counts_aliases() -> None:
     chain = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [[[[*a{n - 1}]]]]\n" for n in range(1, 40))
     with pytest.raises(Unreadable, match="more than 64 levels deep"):
