@@ -1,7 +1,7 @@
 """Finds jobs, arrays and services by name, and a user's last submission.
 
 A search reads the newest jobs in slices, so that other queries can run in between. A search for one name reads only
-the jobs that an index lists under it. The members of arrays are skipped, because they are addressed through their array.
+the jobs that an index lists under it. It skips the members of arrays, which are addressed through their array.
 """
 
 from __future__ import annotations

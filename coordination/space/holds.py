@@ -20,6 +20,10 @@ def choose(
     stores: Collection[StoreSpace], results: Sequence[JobResultTrees], *, copies: int, has_keep: bool = False
 ) -> dict[str, list[JobResultTrees]]:
     """The accounts to hold, each with the results that only its user can free. `copies` is ``files.copies``."""
+    # A disk that other files have filled counts as a lost one. No user could free it by deleting results.
+    stores = [store for store in stores if store.capacity.bytes > 0 and store.capacity.inodes > 0]
+    if not stores:
+        return {}
     copies = min(copies, len(stores))
     capacity = usable_space([store.capacity for store in stores], copies)
     room = usable_space([store.room for store in stores], copies)

@@ -151,7 +151,9 @@ class _Lazy(typer.core.TyperGroup):
         """Suggests the most similar command, under whichever noun it is."""
         spellings = {name: place.spelling(name) for name, place in self.places.items() if name != self.noun}
         spellings |= {name: f"{self.noun} {name}" for name in self.commands}
-        near = difflib.get_close_matches(word, spellings.keys() - (_DELETING - {word}), 1)
+        known = spellings.keys() - (_DELETING - {word})
+        swapped = sorted(name for name in known if sorted(name) == sorted(word))  # difflib counts a swap as two errors
+        near = difflib.get_close_matches(word, swapped, 1) or difflib.get_close_matches(word, known, 1)
         return f"; did you mean {spellings[near[0]]!r}?" if near else ""
 
 

@@ -26,6 +26,11 @@ from coordination.queue import commands as c
 LAY_TRIES = 3  # for a large batch whose unique keys keep changing; after that, its entry does all the work
 HAND_OVER_SECONDS = 0.02  # how long the response to a submission lets the job's start go first
 
+_DISK_LOW = (
+    "the disk is nearly full on the leader, and no voter with room has taken over. Submissions are rejected, but "
+    "running jobs continue. To see which nodes need space: p2pctl cluster alerts"
+)
+
 
 class Submitter:
     def __init__(self, leader: LeaderCore, max_unfinished: int) -> None:
@@ -53,7 +58,7 @@ class Submitter:
         leader = self._leader
         leader.check_leads()
         if self.disk_low:
-            raise Refused(507, "the disk is nearly full: submissions are rejected, but running jobs continue")
+            raise Refused(507, _DISK_LOW)
         is_quick = are_quick(bodies)
         submission = Submission(
             leader.kinds,

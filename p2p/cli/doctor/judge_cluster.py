@@ -325,7 +325,8 @@ def _behind(node: str, kind: str, lag: int | None, silence: float | None, ready:
     if lag is not None and lag > LAG_ENTRIES:
         return [warning("voters", f"this {kind} lacks {lag} entries of the journal", fix, node)]
     if silence is not None:
-        return [warning("voters", f"this {kind} has not responded to the leader for {silence:.1f} s", fix, node)]
+        says = f"this {kind} has not responded to the leader for {silence:.1f} s"
+        return [warning("voters", f"{says}; it may be overloaded, or unable to write its journal", fix, node)]
     if not ready and kind == "voter":
         return [
             warning("voters", "this voter could not lead now: its disk is full, or it is being caught up", fix, node)

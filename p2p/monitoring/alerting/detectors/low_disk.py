@@ -27,6 +27,7 @@ def low_disk(node: str, folder: Path, disk: Disk, min_free_mb: int, *, leads: bo
     fix = (
         f"look with p2pctl files usage, or with {usage} {folder}/* on the node. "
         f"Delete the folders of finished jobs: p2pctl nodes clean {node}; "
-        "or delete a job with its outputs: p2pctl jobs rm JOB"
+        "or delete a job with its outputs: p2pctl jobs rm JOB. "
+        "If that folder is small, free the space that other programs use on this disk"
     )
     return [alert_finding(DISK_LOW.name, says, fix)]

@@ -62,6 +62,13 @@ def test_user_with_few_results_is_not_held_when_other_files_fill_the_disks():
     assert holds.choose(stores(SIZE * 95, SIZE * 100).values(), [result(1, 1, account="ann")], copies=2) == {}
 
 
+@pytest.mark.parametrize("with_room", [0, 1])
+def test_nobody_is_held_for_disks_that_deleting_all_results_would_leave_full(with_room):
+    full, free = store_space(SIZE, SIZE * -50), store_space(SIZE, SIZE * 50)
+    space = [full] * (3 - with_room) + [free] * with_room
+    assert holds.choose(space, [result(1, 1, account="ann")], copies=2) == {}
+
+
 def test_nobody_is_held_while_enough_nodes_have_room():
     space = [*stores(SIZE * 100, SIZE * 100).values(), *stores(SIZE * 8, SIZE * 10).values()]
     assert holds.choose(space, [result(n, n, account="ann") for n in range(100)], copies=2) == {}
