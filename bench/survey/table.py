@@ -67,7 +67,7 @@ YEAR = [
     p2pctl("audit-search", LINEAR, "cluster audit nothing"),
     curl("costs", LINEAR, "/costs?by=user"),
     p2pctl("pools", EVERYDAY, "nodes pools"),
-    p2pctl("gpu-hours", LEVEL, "nodes gpus --usage user"),
+    p2pctl("gpu-hours", LINEAR, "nodes gpus --usage user"),  # it includes the costs of all jobs
     p2pctl("quotas", EVERYDAY, "cluster quota"),
     p2pctl("squeue", EVERYDAY, "slurm squeue"),
     p2pctl("sacct", LEVEL, "slurm sacct -j $JOB"),
@@ -90,7 +90,7 @@ YEAR = [
     p2pctl("drop", LEVEL, "files drop games@3").writes(),
     p2pctl("rollback", LINEAR, "files rollback games@2 --dry-run").writes(),
     # After a restart, a node's first deletion counts the references to all its stored files.
-    p2pctl("first-rm", LINEAR, "jobs rm $JOB").writes(),
+    p2pctl("first-rm", LINEAR, "jobs rm $OLD_ARRAY").writes(),
     p2pctl("rm", LEVEL, "jobs rm $ARRAY").writes(),
     p2pctl("new-leader", LINEAR, "cluster transfer").writes(),
 ]

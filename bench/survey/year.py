@@ -45,8 +45,8 @@ PLAY = 'echo "game $P2P_JOB_ID"; mkdir -p games; echo "$P2P_JOB_ID" > games/game
 
 
 def fill(bed: Bed) -> None:
-    """Leaves the nodes stopped. `$JOB` and `$ARRAY` are from the middle of the year, and the name `oldest`
-    from its start."""
+    """Leaves the nodes stopped. `$JOB` and `$ARRAY` are from the middle of the year. `$OLD_ARRAY` and the name
+    `oldest` are from its start."""
     (bed.folder / "project").mkdir()
     (bed.folder / "project/play.sh").write_text(PLAY)
     bed.shell(SUBMIT.format("--array 1-2") + "; " + SUBMIT.format("--publish games"))
@@ -55,7 +55,7 @@ def fill(bed: Bed) -> None:
     nodes = bed.cluster.all
     source = min(nodes, key=_applied)  # the journal of every node reaches this far
     path, applied = source.data / "state.db", _applied(source)
-    batches, now_ms = max(bed.size // BATCH_JOBS, 2), int(time.time() * 1000)
+    batches, now_ms = max(bed.size // BATCH_JOBS, 4), int(time.time() * 1000)
     _query(path, f"UPDATE history_start SET at_ms = {now_ms - YEAR_MS}")
     with closing(QueueState(str(path))) as state:
         state.now_ms = now_ms - YEAR_MS
@@ -68,7 +68,7 @@ def fill(bed: Bed) -> None:
             shutil.copyfile(path, node.data / "state.db")
         _add_folders(node, year.ran[node][-WorkerSettings().keep_folders :])
     middle = batches // 4 * 2
-    bed.variables |= {"ARRAY": _id(middle), "JOB": _id(middle + 1, 1)}
+    bed.variables |= {"OLD_ARRAY": _id(0), "ARRAY": _id(middle), "JOB": _id(middle + 1, 1)}
 
 
 def _id(batch: int, job: int = 0) -> str:

@@ -64,6 +64,8 @@ class EndedJobs:
         although the mark has advanced."""
         filters = filters or {}
         states = [state for state in STATES if filters.get("state") in (None, state)]
+        if spans:  # nothing can follow once all these jobs are found
+            limit = min(limit, sum(last - first + 1 for first, last in spans))
         found: list[JobRecord] = []
         last, size = self._checked(after, states), 0
         for looked_at, (at_ms, seq, id, hit, weight) in enumerate(self._rows(last, states, filters)):

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from coordination.jobs.values.indexes import PLACEHOLDER
+from coordination.reads.ended_jobs import EndedJobCursor, EndedJobs
 from coordination.reads.job_list import JobListQuery
 from coordination.reads.job_names import NameSearch
 from tests.unit.coordination.drive import Queue, connection, new_job
@@ -27,12 +28,18 @@ def listed(execute, **filters):
     return [row["id"] for row in query.page(filters, 3)[0]]
 
 
+def ended(execute):
+    found, _ = EndedJobs(execute, lambda id: {"id": id}).page(EndedJobCursor(), 1_000, spans=[(1, 1)])
+    return [row["id"] for row in found]
+
+
 READS = {
     "name": (lambda execute: named(execute, "oldest"), ["old"]),
     "component": (lambda execute: named(execute, "learner"), ["old"]),
     "shown name of an array": (lambda execute: named(execute, "run 1-2"), ["pair"]),
     "user": (lambda execute: listed(execute, user="ann"), ["old"]),
     "new user": (lambda execute: listed(execute, user="newcomer"), []),
+    "end of an old job": (ended, ["old"]),
     "page behind an array": (listed, ["sweep", "last", "pair"]),
 }
 
