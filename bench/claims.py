@@ -31,7 +31,7 @@ from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader

@@ -51,18 +51,18 @@ from coordination.jobs.records import (
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
 from coordination.jobs.values import services
-from coordination.leader import stop_signals
+from coordination.leader.attempts import stop_signals
 from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
-from coordination.leader.leases import Lease, LeaseVerdict
 from coordination.leader.monitoring import flow_graph, snapshot_warnings, stagnation, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, QueueStats, QueueStatsHistory, history
 from coordination.leader.monitoring.recurring_work import unsubmitted
 from coordination.leader.monitoring.stalls import Stalls
+from coordination.leader.term.leases import Lease, LeaseVerdict
 from coordination.queue.keys import new_key
 from coordination.reads import component_rows, notifications
 from coordination.reads.ended_jobs import EndedJobCursor

@@ -1,7 +1,7 @@
 """Keeps the queue stocked and training loops running, as configured in the jobs.yaml that is in force.
 
 `coordination.leader.auto_submit.population` decides which jobs are missing, and this module submits them.
-`coordination.leader.auto_submit.training_loops` runs the loops, and `coordination.leader.keeper` applies
+`coordination.leader.auto_submit.training_loops` runs the loops, and `coordination.leader.versions.trimming` applies
 `keep`. `Populator` runs inside a node, and
 `get_queue_populator()` gives operators access to it from any process.
 """
@@ -29,9 +29,9 @@ from coordination.leader.auto_submit.population import KindCounts, PopulatorTarg
 from coordination.leader.auto_submit.standing import SubmissionState
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.ended_services import ExitingServices
 from coordination.leader.monitoring import failing_work, stagnation
 from coordination.leader.monitoring.flow_states import PopulatorView
+from coordination.leader.sources.ended_services import ExitingServices
 from coordination.queue.commands import NewJob, Wake
 
 WAIT_SECONDS = 0.01
@@ -113,7 +113,7 @@ class Populator:
         self.loops.on_ready()
 
     async def forecast(self, storing: Collection[str]) -> dict[str, NewJob]:
-        """See `coordination.leader.expected_jobs`. It does not wait for a turn that is in progress."""
+        """See `coordination.leader.term.expected_jobs`. It does not wait for a turn that is in progress."""
         # Read first, so that a version that is published between the two reads is not missed.
         coming = await coming_versions(self._dispatcher, storing)
         kinds = self._dispatcher.kinds.by_name

@@ -17,12 +17,12 @@ from coordination.findings.finding import Finding
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.images import TagQuery, TagStatus
-from coordination.leader import job_secrets
-from coordination.leader.credential_store import CredentialStore, Sealer
 from coordination.leader.files.holders import FileHolders
-from coordination.leader.leases import LeaseTable
+from coordination.leader.permissions import job_secrets
+from coordination.leader.permissions.credential_store import CredentialStore, Sealer
 from coordination.leader.proposals import LeaderJournal, Proposals, after_events, entry_slices
-from coordination.leader.rounds import PlacementRounds
+from coordination.leader.term.leases import LeaseTable
+from coordination.leader.term.rounds import PlacementRounds
 from coordination.leader.voters import UPGRADED, Voters
 from coordination.queue import commands as c
 from coordination.queue.commands import Command

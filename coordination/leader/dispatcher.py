@@ -15,31 +15,32 @@ from dataclasses import dataclass, field
 from coordination.causes import COMPONENT_FAILED, is_marked_final
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.leader import quota_rules, space_holds, trust_rules
-from coordination.leader.attempt_reports import AttemptReports
-from coordination.leader.attempts import Attempts
+from coordination.leader.attempts.attempt_reports import AttemptReports
+from coordination.leader.attempts.hangs import Hangs
+from coordination.leader.attempts.heartbeats import HeartbeatReceiver
+from coordination.leader.attempts.leasing import Attempts
+from coordination.leader.attempts.results import ResultRecorder
 from coordination.leader.components.admission import Admission
 from coordination.leader.components.following import Following
 from coordination.leader.components.readiness import ComponentReadiness
+from coordination.leader.copies.file_queries import FileQueries
 from coordination.leader.core import LeaderCore
-from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
-from coordination.leader.grants import Grants
-from coordination.leader.hangs import Hangs
-from coordination.leader.heartbeats import HeartbeatReceiver
-from coordination.leader.keeper import SeriesKeeper
-from coordination.leader.leases import Lease, LeaseTable
-from coordination.leader.live_files import LiveFiles
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_commands import OperatorCommands
-from coordination.leader.placement import Placement, SeenLanes
-from coordination.leader.results import ResultRecorder
-from coordination.leader.retention import Retention
+from coordination.leader.permissions import quota_rules, trust_rules
+from coordination.leader.placing.grants import Grants
+from coordination.leader.placing.placement import Placement, SeenLanes
+from coordination.leader.placing.waiting_jobs import WaitingJobs
 from coordination.leader.snapshots.recorder import SnapshotRecorder
+from coordination.leader.space import space_holds
+from coordination.leader.space.retention import Retention
 from coordination.leader.submitting.definition_in_force import Definitions, stored_definition
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.submitting.watched_work import WatchedWork
-from coordination.leader.waiting_jobs import WaitingJobs
+from coordination.leader.term.leases import Lease, LeaseTable
+from coordination.leader.versions.live_files import LiveFiles
+from coordination.leader.versions.trimming import SeriesKeeper
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
 

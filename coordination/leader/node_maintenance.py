@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.departures import FOR_REMOVAL, DepartureReports
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.state_machine import CLOCK_STEP_MS
 from coordination.reads.error_groups import FailedJob, error_groups

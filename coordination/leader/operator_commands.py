@@ -14,8 +14,8 @@ from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import lost_for_retry
 from coordination.leader.node_maintenance import NodeMaintenance
+from coordination.leader.placing.waiting_jobs import WaitingJobs
 from coordination.leader.proposals import entry_slices
-from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
 from coordination.reads.cancelled_steps import CancelledStep

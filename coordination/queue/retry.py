@@ -1,5 +1,5 @@
 """The state machine's rules for running a job again: the backoff, hints, restarts of a service, and retries of an
-array. It also notes in a job's spec what `coordination.leader.retry_decision` needs to know later.
+array. It also notes in a job's spec what `coordination.leader.retrying.retry_decision` needs to know later.
 
 A service has `max_attempts` 0 and the unique key ``service:USER/NAME``. An interactive job has one attempt, and fails
 where another job would be released. A spec lists under ``given`` the retry fields that are not defaults. A job that

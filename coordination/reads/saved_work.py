@@ -1,4 +1,4 @@
-"""A job's retry policy, and what its newest attempt has done, for `coordination.leader.retry_decision`.
+"""A job's retry policy, and what its newest attempt has done, for `coordination.leader.retrying.retry_decision`.
 
 The node reports what it has observed (`p2p.worker.snapshots.progress`), and which files it takes for checkpoints
 (`p2p.worker.snapshots.new_work`). A changed ``checkpoint.json`` counts as both.

@@ -14,6 +14,6 @@ returns assignments, reservations and preemptions:
 `pending_reasons` explains why a job waits. `failing_nodes` and `blame` decide whether a node causes failures, and
 `safety_net` detects jobs that the planner's indexes have overlooked.
 
-Read next: `coordination.leader.rounds` calls the planner and journals its decisions. docs/concepts/scheduling.md
+Read next: `coordination.leader.term.rounds` calls the planner and journals its decisions. docs/concepts/scheduling.md
 describes the behaviour that users see.
 """

@@ -2,7 +2,7 @@
 
 A *route* leads from one node to another, and two nodes are *apart* if a route between them has failed in either
 direction. Nodes that have not been measured are not apart. `gangs` asks for measurements, and
-`coordination.leader.route_checks` has the nodes make them. Nothing is measured unless a gang is pending.
+`coordination.leader.term.route_checks` has the nodes make them. Nothing is measured unless a gang is pending.
 """
 
 from __future__ import annotations

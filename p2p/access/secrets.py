@@ -19,7 +19,7 @@ from typing_extensions import TypedDict
 from config import secret_names
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
-from coordination.leader.job_secrets import SecretValues, Wanted
+from coordination.leader.permissions.job_secrets import SecretValues, Wanted
 from coordination.responses import At, says
 from coordination.scheduling.secret_releases import Recipient, owner_and_name, path_of
 from p2p.access import secret_keys, untrusted

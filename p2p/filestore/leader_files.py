@@ -8,10 +8,10 @@ from typing import Protocol
 from coordination.leader.files.cached_trees import CacheReport, CacheRequest, CacheTurn
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.grants import Rights
-from coordination.leader.leases import AttemptId
+from coordination.leader.placing.grants import Rights
 from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
+from coordination.leader.term.leases import AttemptId
 from coordination.queue.commands import Began, SpareSnapshot
 
 

@@ -22,7 +22,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.leader.files.holders import ARCHIVE
 from coordination.leader.files.lost import Absence
-from coordination.leader.leases import AttemptId
+from coordination.leader.term.leases import AttemptId
 from coordination.scheduling.copies import CopyNeed, Gap
 from coordination.space.amounts import StoreSpace
 from p2p.cluster.cluster import Cluster

@@ -24,10 +24,10 @@ from coordination.alert_catalogue import (
 )
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.files.reports import MissingFiles, all_missing
 from coordination.leader.monitoring.snapshot_warnings import unprotected
+from coordination.leader.space.file_expiry import FileExpiry
 from coordination.queue.tables.tree_refs import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT
 from coordination.reads.files.names import NameVersion
 from coordination.reads.files.owners import Owner

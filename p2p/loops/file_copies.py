@@ -4,7 +4,7 @@ Only the leader does this, based on the nodes' reports. A *survey* compares need
 `coordination.scheduling.copies` what each lacks. It hands those trees to the queues of `p2p.filestore.copying`, and
 records missing and surplus trees in `FileHolders`.
 
-A survey covers all trees only when the nodes have changed (`coordination.leader.survey_scope`). Otherwise, a tree
+A survey covers all trees only when the nodes have changed (`coordination.leader.copies.survey_scope`). Otherwise, a tree
 that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
 A name that asks for a number of copies relies on this loop to make them, so it does not wait. Neither does a folder of
 the definition.
@@ -22,11 +22,11 @@ from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
-from coordination.leader import space_holds
+from coordination.leader.copies.survey_scope import SurveyScope
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
-from coordination.leader.survey_scope import SurveyScope
+from coordination.leader.space import space_holds
 from coordination.reads.files.live_snapshots import LiveTree
 from coordination.scheduling.copies import LOST_AFTER, CopyNeed, CopyNode, Gap, StorageNodes, gaps_of, need_of
 from coordination.scheduling.space import shortage

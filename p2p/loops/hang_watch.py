@@ -14,8 +14,8 @@ from dataclasses import dataclass
 
 from coordination.causes import HUNG
 from coordination.errors import Refused
-from coordination.leader.hangs import HangAnswer
-from coordination.leader.leases import HangReport
+from coordination.leader.attempts.hangs import HangAnswer
+from coordination.leader.term.leases import HangReport
 from coordination.wording import span
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop

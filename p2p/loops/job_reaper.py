@@ -1,4 +1,4 @@
-"""The leader's reaper, which expires lost, overdue and stuck attempts. `coordination.leader.leases` identifies them."""
+"""The leader's reaper, which expires lost, overdue and stuck attempts. `coordination.leader.term.leases` identifies them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, fields
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Lease, LeaseVerdict
+from coordination.leader.term.leases import Lease, LeaseVerdict
 from p2p.loops.base import Loop
 from p2p.system.tasks import cancel_all
 

@@ -8,7 +8,7 @@ from functools import partial
 from coordination.alert_catalogue import DAEMON_FAILED, GPU_ERROR, VOTES_LOST
 from coordination.daemon_types import DaemonType
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.file_expiry import FileExpiry
+from coordination.leader.space.file_expiry import FileExpiry
 from coordination.operations import Operations
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals

@@ -1,4 +1,4 @@
-"""Adapters that replace `model` with the real `coordination.queue.state_machine` and `coordination.leader.leases`.
+"""Adapters that replace `model` with the real `coordination.queue.state_machine` and `coordination.leader.term.leases`.
 
 A fraction of the seeds uses them. They translate the model's commands and use SQLite in memory.
 """
@@ -14,7 +14,7 @@ from zlib import crc32
 import apsw
 
 from coordination.errors import Refused
-from coordination.leader.leases import ActivityReport, Lease, LeaseTable
+from coordination.leader.term.leases import ActivityReport, Lease, LeaseTable
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from p2p.raft.effects import COMMAND, Entry

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import CURRENT, OF_MACHINE
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.fit import Offer

@@ -220,7 +220,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/space/fleet_plan.py",
         "deletable = [result for result in results if result.may_go]",
         "deletable = list(results)",
-        "tests/unit/coordination/leader/test_retention.py::test_only_fetched_results_are_deleted_for_space",
+        "tests/unit/coordination/leader/space/test_retention.py::test_only_fetched_results_are_deleted_for_space",
     ),
     "the snapshot of a job that has just finished stays": Fault(
         "f89db2c7",
@@ -529,7 +529,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a delayed heartbeat releases a newer claim": Fault(
         "e996903d",
-        "coordination/leader/heartbeats.py",
+        "coordination/leader/attempts/heartbeats.py",
         "if is_delayed:",
         "if False:",
         "tests/unit/p2p/worker/agent/test_dispatcher_client.py::test_delayed_heartbeat_releases_only_a_much_older_claim",
@@ -597,7 +597,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/scheduling/components.py",
         "self._break_deadlock([job for job in stuck if job.has_started])",
         "pass",
-        "tests/unit/coordination/leader/test_components.py"
+        "tests/unit/coordination/leader/components/test_components.py"
         "::test_later_job_makes_way_when_each_has_lost_what_the_other_holds",
     ),
     "a job with components and a gang wait for each other": Fault(
@@ -605,7 +605,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/scheduling/planner.py",
         "(lane.completes and not reservation.preempts) or ",
         "",
-        "tests/unit/coordination/leader/test_components.py"
+        "tests/unit/coordination/leader/components/test_components.py"
         "::test_job_that_holds_a_gpu_overtakes_the_reservation_of_a_gang_that_waits_for_it",
     ),
     "two jobs with components split a quota": Fault(
@@ -613,14 +613,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/scheduling/components.py",
         "self._promised[job.user] += _needs(job)",
         "pass",
-        "tests/unit/coordination/leader/test_components.py::test_two_jobs_do_not_split_a_quota",
+        "tests/unit/coordination/leader/components/test_components.py::test_two_jobs_do_not_split_a_quota",
     ),
     "a component starts on a report from before its wait": Fault(
         "c4ee2887",
         "coordination/leader/components/readiness.py",
         "max(leader.mono_ms() - SILENT_MS, lease.first_reported_at)",
         "leader.mono_ms() - SILENT_MS",
-        "tests/unit/coordination/leader/test_readiness.py::test_report_from_before_the_wait_lets_no_attempt_start",
+        "tests/unit/coordination/leader/components/test_readiness.py::test_report_from_before_the_wait_lets_no_attempt_start",
     ),
     "consumed games return after a restart": Fault(
         "35bf4c2b",
@@ -655,7 +655,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/components/readiness.py",
         " and not has_failed",
         "",
-        "tests/unit/coordination/leader/test_readiness.py::test_server_and_the_client_that_fails_with_it_do_not_excuse_each_other",
+        "tests/unit/coordination/leader/components/test_readiness.py::test_server_and_the_client_that_fails_with_it_do_not_excuse_each_other",
     ),
     "a similar job that only runs gets a node cordoned": Fault(
         "4cbffd2b",
@@ -732,10 +732,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "the count limit deletes unfetched results": Fault(
         "bf719ab8",
-        "coordination/leader/retention.py",
+        "coordination/leader/space/retention.py",
         "has_files if count is None else _has_unfetched",
         "has_files if count is None else lambda job: False",
-        "tests/unit/coordination/leader/test_retention.py::test_count_limit_spares_unfetched_results",
+        "tests/unit/coordination/leader/space/test_retention.py::test_count_limit_spares_unfetched_results",
     ),
     "an untrusted node's snapshot is resumed unconfined": Fault(
         "48073c29",
@@ -753,7 +753,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the rerun of a rerun of a member's job is unconfined": Fault(
         "48073c29",
-        "coordination/leader/trust_rules.py",
+        "coordination/leader/permissions/trust_rules.py",
         "else earlier.get(origins.AUTHOR):",
         "else None:",
         "tests/unit/coordination/leader/placing/test_untrusted_code.py::test_admins_rerun_of_a_member_job_is_confined_and_so_is_its_rerun",
@@ -853,7 +853,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job is placed where its snapshot does not fit": Fault(
         "c1d318d8",
-        "coordination/leader/restores.py",
+        "coordination/leader/placing/restores.py",
         "bisect_left(by_room, size,",
         "bisect_left(by_room, 0,",
         "tests/unit/coordination/leader/placing/test_restore_room.py::test_a_job_waits_for_a_node_with_room_for_its_snapshot",
@@ -1205,24 +1205,24 @@ FAULTS: dict[str, Fault] = {
     ),
     "a machine that is lost after a save uses an attempt": Fault(
         "8a74efd2",
-        "coordination/leader/retry_decision.py",
+        "coordination/leader/retrying/retry_decision.py",
         "lambda f: f.is_interrupted_at_work or f.is_replaced",
         "lambda f: f.is_replaced",
-        "tests/unit/coordination/leader/test_rulings.py::test_loss_after_new_work_renews_the_attempts",
+        "tests/unit/coordination/leader/retrying/test_rulings.py::test_loss_after_new_work_renews_the_attempts",
     ),
     "a hung job is denied the restart that its new work has earned": Fault(
         "a53bc524",
-        "coordination/leader/hangs.py",
+        "coordination/leader/attempts/hangs.py",
         '"" if decision.is_retried else',
         '"" if job.failures + 1 < job.policy.max_attempts else',
-        "tests/unit/coordination/leader/test_hangs.py::test_last_attempt_is_restarted_once_it_has_saved_new_work",
+        "tests/unit/coordination/leader/attempts/test_hangs.py::test_last_attempt_is_restarted_once_it_has_saved_new_work",
     ),
     "a hung job is killed and then fails": Fault(
         "a53bc524",
-        "coordination/leader/hangs.py",
+        "coordination/leader/attempts/hangs.py",
         "renews=ruling.renews or restart.renews",
         "renews=ruling.renews",
-        "tests/unit/coordination/leader/test_hangs.py::test_restart_is_followed_by_an_attempt_although_the_resume_check_fails_later",
+        "tests/unit/coordination/leader/attempts/test_hangs.py::test_restart_is_followed_by_an_attempt_although_the_resume_check_fails_later",
     ),
     "a job that waits for a server through a library is restarted": Fault(
         "5420e263",
@@ -1247,7 +1247,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "invalid warnings of an untrusted node reach the journal": Fault(
         "ce4bc883",
-        "coordination/leader/failure_signs.py",
+        "coordination/leader/retrying/failure_signs.py",
         "_checked(done.details) or _plain_details(done)",
         "done.details or _plain_details(done)",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_result_with_invalid_details_is_recorded_from_its_text",
@@ -1316,7 +1316,7 @@ FAULTS: dict[str, Fault] = {
     # The switch of confinement
     "a job is sent to a node that may not run it if the rules change while its claim is committed": Fault(
         "a667d6b0",
-        "coordination/leader/rounds.py",
+        "coordination/leader/term/rounds.py",
         "if missing := self.trust.of_job(job) - self.features_of(worker):",
         "if missing := frozenset():",
         "tests/unit/coordination/leader/placing/test_trust.py::"
@@ -1813,14 +1813,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a healthy job is killed because its node was briefly unreachable": Fault(
         "0efac96",
-        "coordination/leader/attempts.py",
+        "coordination/leader/attempts/leasing.py",
         "if not attempts:\n            return set()",
         "if True:\n            return set()",
         "tests/unit/coordination/leader/placing/test_absent_nodes.py::test_job_resumes_if_its_node_returns_in_time",
     ),
     "a day of training restarts after half a minute of silence": Fault(
         "0efac96",
-        "coordination/leader/leases.py",
+        "coordination/leader/term/leases.py",
         "return max(self.lease_ms, wanted)",
         "return self.lease_ms",
         "tests/unit/coordination/leader/placing/test_absent_nodes.py::test_leader_waits_longer_for_a_job_that_has_run_longer",
@@ -1951,7 +1951,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a silent job is killed within its own time limit": Fault(
         "02d9936",
-        "coordination/leader/leases.py",
+        "coordination/leader/term/leases.py",
         "not lease.own_limit and ",
         "",
         "tests/unit/p2p/loops/test_reaper.py::test_inactive_job_with_a_time_limit_is_not_reaped",
@@ -1972,10 +1972,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a gang restarts while its previous attempt is saving": Fault(
         "c62d368",
-        "coordination/leader/rounds.py",
+        "coordination/leader/term/rounds.py",
         "heads = tuple(head for head in lane.heads if head.seq not in self.endings) if self.endings else lane.heads",
         "heads = lane.heads",
-        "tests/unit/coordination/leader/test_endings.py::test_gang_restarts_after_its_first_member_has_checkpointed",
+        "tests/unit/coordination/leader/term/test_endings.py::test_gang_restarts_after_its_first_member_has_checkpointed",
     ),
     "a tree counts as stored before its name is on the disk": Fault(
         "46794d3",
@@ -2002,10 +2002,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a new leader restarts a job while its previous attempt is saving": Fault(
         "6001ac4",
-        "coordination/leader/placement.py",
+        "coordination/leader/placing/placement.py",
         "found = sum(map(self._still_ends, given_up))",
         "found = 0",
-        "tests/unit/coordination/leader/test_endings.py::test_released_job_restarts_from_its_final_checkpoint",
+        "tests/unit/coordination/leader/term/test_endings.py::test_released_job_restarts_from_its_final_checkpoint",
     ),
     "a node that always doubts its own health shows dead nodes as alive": Fault(
         "e858307",
@@ -2221,10 +2221,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a gang is restarted while a member is unreachable": Fault(
         "4239a342",
-        "coordination/leader/hangs.py",
+        "coordination/leader/attempts/hangs.py",
         "if len(fresh) < len(members) or not all(",
         "if not all(",
-        "tests/unit/coordination/leader/test_hangs.py::test_gang_is_restarted_only_if_all_members_are_reachable_and_stuck",
+        "tests/unit/coordination/leader/attempts/test_hangs.py::test_gang_is_restarted_only_if_all_members_are_reachable_and_stuck",
     ),
     # The life of a worker's credential
     "an untrusted node sends requests with its anchor's token": Fault(
@@ -2274,7 +2274,7 @@ FAULTS: dict[str, Fault] = {
     # What a worker's credential may do
     "an untrusted node reports on the attempts of others": Fault(
         "01fe080f",
-        "coordination/leader/grants.py",
+        "coordination/leader/placing/grants.py",
         "[reader.granted.place(node, *attempt) for attempt in rest]",
         "[RankInAttempt(0, 1) for attempt in rest]",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_call_acts_only_on_the_callers_own_attempt",
@@ -2288,7 +2288,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "an untrusted node reads any tree": Fault(
         "01fe080f",
-        "coordination/leader/grants.py",
+        "coordination/leader/placing/grants.py",
         "root in await self.readable_among(node, [root]), await",
         "True, await",
         "tests/unit/p2p/api/routes/test_untrusted_trees.py::test_node_reads_only_the_trees_of_its_own_jobs",
@@ -2464,7 +2464,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a file's name decides whether a run is retried": Fault(
         "b3b82738",
-        "coordination/leader/retry_decision.py",
+        "coordination/leader/retrying/retry_decision.py",
         "WORTH_A_RETRY_MS and self.job.has_changed",
         "WORTH_A_RETRY_MS and self.job.saved is not None",
         "tests/unit/p2p/worker/snapshots/test_progress.py::test_names_and_wording_do_not_change_the_retries",
@@ -2734,7 +2734,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/versions/tracking.py",
         'with_descent and ("service" in spec or "follow" in spec):',
         "False:",
-        "tests/unit/coordination/leader/test_service_updates.py::test_withdrawn_model_gets_no_connections_and_its_service_restarts",
+        "tests/unit/coordination/leader/auto_submit/test_service_updates.py::test_withdrawn_model_gets_no_connections_and_its_service_restarts",
     ),
     "a reader that returns to @new skips a restored batch": Fault(
         "5bcf4085d",

@@ -1,4 +1,4 @@
-"""The triggered jobs that the populator is about to submit, for `coordination.leader.expected_jobs`."""
+"""The triggered jobs that the populator is about to submit, for `coordination.leader.term.expected_jobs`."""
 
 from __future__ import annotations
 

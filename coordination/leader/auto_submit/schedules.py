@@ -24,8 +24,8 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.provenance import TEMPLATE, TEXTS
 from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord, zone_named
 from coordination.jobs.validation import join, validated
-from coordination.leader import quota_rules
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.permissions import quota_rules
 from coordination.leader.submitting import job_credentials
 from coordination.leader.submitting.steps import PublishingUser
 from coordination.leader.submitting.submission import Submission

@@ -14,8 +14,8 @@ from coordination.jobs.series import REPLACED, STARTS, counted_jobs
 from coordination.jobs.states import FINISHED
 from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, longest_step
 from coordination.leader.auto_submit.population import Instances, KindCounts, SeriesState, Vacancy
-from coordination.leader.ended_services import ExitingServices
-from coordination.leader.keeper import HeldSeries
+from coordination.leader.sources.ended_services import ExitingServices
+from coordination.leader.versions.trimming import HeldSeries
 from coordination.queue.tables.streaks import SERIES
 from coordination.queue.versions.serving import WAITS_FOR
 from coordination.reads.reader import QueueReader

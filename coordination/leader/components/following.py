@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.leader.core import GATHER_MS, LeaderCore
-from coordination.leader.leases import Lease
+from coordination.leader.term.leases import Lease
 from coordination.reads.components import FollowedTree
 
 LATE_SECONDS = 30  # before a warning

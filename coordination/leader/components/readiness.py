@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
-from coordination.leader.leases import ComponentReport, Lease
+from coordination.leader.term.leases import ComponentReport, Lease
 from coordination.reads.components import Component, ComponentCopy, ComponentJob
 
 SILENT_MS = 5_000  # older reports let no attempt start

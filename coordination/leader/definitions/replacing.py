@@ -35,7 +35,7 @@ def outdated(kinds: Kinds, reader: QueueReader) -> Outdated:
     found = Outdated([], [])
     for job in reader.series.populated_jobs():
         if job.is_service:
-            continue  # see `coordination.leader.service_updates`
+            continue  # see `coordination.leader.auto_submit.service_updates`
         if job.kind not in kinds.by_name or job.definition != definition_digests.of_kind(kinds, job.kind):
             (found.replaceable if reader.series.may_replace(job.seq) else found.staying).append(job.id)
     return found

@@ -17,8 +17,8 @@ from coordination.job_warnings import (
     JobWarning,
     about,
 )
-from coordination.leader.leases import Lease, LeaseTable
 from coordination.leader.monitoring import work_at_risk
+from coordination.leader.term.leases import Lease, LeaseTable
 
 FAILING = "snapshots_failing"  # a flag beside the error: a snapshot cannot be stored, or gets no second copy
 OUTSIDE = "writes_outside"  # likewise: the job writes files outside its project, which will not come back

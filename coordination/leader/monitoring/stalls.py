@@ -9,7 +9,7 @@ attempts by its own threshold.
 from __future__ import annotations
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import AttemptId, LeaseVerdict
+from coordination.leader.term.leases import AttemptId, LeaseVerdict
 from coordination.wording import span
 
 

@@ -20,7 +20,7 @@ from coordination.alert_catalogue import (
 from coordination.findings import checks, pending
 from coordination.findings.checks import PendingJobs
 from coordination.findings.finding import Finding
-from coordination.leader.leases import Lease, LeaseVerdict
+from coordination.leader.term.leases import Lease, LeaseVerdict
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 

@@ -9,7 +9,7 @@ from coordination.job_warnings import DISKS_BEHIND, LINK_BEHIND, NOTICE_TOO_SHOR
 from coordination.jobs.records import AtRisk, JobRecord
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import REPORTED_MS
-from coordination.leader.leases import Lease, SaveReport
+from coordination.leader.term.leases import Lease, SaveReport
 from coordination.wording import count, size_of, span
 
 SLOW_SECONDS, LARGE_BYTES = 10.0, 1_000_000  # a quicker copy or a smaller save is not limited by the link

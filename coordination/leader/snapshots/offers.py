@@ -16,8 +16,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from coordination.leader.leases import AttemptId
 from coordination.leader.snapshots.turns import Turns
+from coordination.leader.term.leases import AttemptId
 from coordination.queue.tables.snapshots import Snapshot
 
 GANG_INTERVAL_MS = 4_000  # between two snapshots of a running gang, whose members' logs grow at different times

@@ -27,10 +27,10 @@ from coordination.jobs.compound_fields import Source
 from coordination.jobs.records import Input
 from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import parse
-from coordination.leader.awaited_files import passed_on
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.leader.proposals import entry_slices
+from coordination.leader.sources.awaited_files import passed_on
 from coordination.leader.submitting.image_tags import TagChecks
 from coordination.migrations import lanes
 from coordination.queue import commands as c

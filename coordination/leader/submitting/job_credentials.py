@@ -16,7 +16,7 @@ from coordination.jobs.lane import secrets_of, with_features, with_secrets
 from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.leader.core import LeaderCore
-from coordination.leader.credential_store import Sealer
+from coordination.leader.permissions.credential_store import Sealer
 from coordination.leader.submitting.validator import Validator
 from coordination.queue import specs
 from coordination.queue.commands import NewJob

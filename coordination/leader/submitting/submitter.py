@@ -11,9 +11,11 @@ from typing import Any
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs import series
 from coordination.jobs.values.indexes import parse
-from coordination.leader import ended_services, quota_rules, space_holds, trust_rules, trust_warnings
 from coordination.leader.core import LeaderCore
+from coordination.leader.permissions import quota_rules, trust_rules, trust_warnings
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
+from coordination.leader.sources import ended_services
+from coordination.leader.space import space_holds
 from coordination.leader.submitting import components, image_tags, job_credentials, named_files
 from coordination.leader.submitting.batches import laid_out, parts_of
 from coordination.leader.submitting.cache import CacheLookups, with_rerun_keys

@@ -16,23 +16,23 @@ from coordination.errors import Refused
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values import file_times
 from coordination.jobs.values.images import Pin
-from coordination.leader import live_files
-from coordination.leader.attempt_notes import WorkerNote
-from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.attempts.attempt_notes import WorkerNote
+from coordination.leader.attempts.attempt_reports import LiveMetrics
+from coordination.leader.attempts.hangs import HangAnswer
+from coordination.leader.attempts.heartbeats import Beat, LiveWarning
 from coordination.leader.components import readiness
 from coordination.leader.components.following import Announcement, FollowerNews, Poll, Receipt
-from coordination.leader.hangs import HangAnswer
-from coordination.leader.heartbeats import Beat, LiveWarning
-from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import AttemptId, ComponentReport, HangReport, SaveReport
-from coordination.leader.live_files import WindowNews
-from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.permissions.job_secrets import SecretValues
 from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import SnapshotReceipt
+from coordination.leader.term.leases import AttemptId, ComponentReport, HangReport, SaveReport
+from coordination.leader.term.rounds import WorkerCapacity
+from coordination.leader.term.route_checks import ProbeListener, ProbeResult, RouteProbe
 from coordination.leader.untrusted import capacity, formats
 from coordination.leader.untrusted.file_calls import FileCalls
 from coordination.leader.untrusted.formats import MOST_CHARS
+from coordination.leader.versions import live_files
+from coordination.leader.versions.live_files import WindowNews
 from coordination.queue import commands as c
 from coordination.queue.tables.attempt_notes import Facts
 from coordination.queue.tables.files import Outputs

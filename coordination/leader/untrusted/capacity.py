@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.leader.untrusted.formats import check_type, require
 from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Offer
 

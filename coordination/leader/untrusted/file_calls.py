@@ -15,7 +15,7 @@ from coordination.leader.files.cached_trees import FAILED, WANTS, CacheReport, C
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.next_hosts import Hint
+from coordination.leader.placing.next_hosts import Hint
 from coordination.leader.snapshots.recorder import OldSnapshots
 
 MOST_REASONS, MOST_CHARS = 10, 1_000

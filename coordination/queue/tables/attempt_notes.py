@@ -14,7 +14,7 @@ from coordination.queue.commands import AttemptNote
 
 MOST_ATTEMPTS, MOST_TRANSITIONS = 300, 1_000  # of one job, the newest
 COPY_FROM = 50  # transitions; ``history`` drops some from 100 on
-STOP_SIGNAL = "stop_signal"  # the key of `coordination.leader.stop_signals`, which is not among the `Facts`
+STOP_SIGNAL = "stop_signal"  # the key of `coordination.leader.attempts.stop_signals`, which is not among the `Facts`
 ONLY_CONFINED = json.dumps({"unconfined_on": []})  # the whole note of a member's short job
 
 # "read": it read a restored checkpoint, or added to restored results. "given": it got a ``checkpoint.json``.

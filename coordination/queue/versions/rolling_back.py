@@ -236,7 +236,7 @@ class RollBack:
         return not any(cut.takes(part.highest) for part in lasting for cut in self._cuts)
 
     def _restarted(self) -> list[str]:
-        """See `coordination.leader.service_updates`."""
+        """See `coordination.leader.auto_submit.service_updates`."""
         withdrawn, cancelled = by_name(self._withdrawn), {job.seq for job in self.cancelled}
         found = []
         for seq, id, spec in self._services:

@@ -1,4 +1,4 @@
-"""Lists the results and versions that take space on the nodes, for `coordination.leader.file_expiry`."""
+"""Lists the results and versions that take space on the nodes, for `coordination.leader.space.file_expiry`."""
 
 from __future__ import annotations
 

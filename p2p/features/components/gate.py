@@ -19,7 +19,7 @@ from coordination.causes import PORT_TAKEN
 from coordination.errors import Refused
 from coordination.jobs.compound_fields import ComponentField
 from coordination.leader.components.readiness import MOST_PORTS, NeededPort
-from coordination.leader.leases import ComponentReport
+from coordination.leader.term.leases import ComponentReport
 from coordination.retries import QUICK
 from p2p.api.server.byte_streams import ByteStream
 from p2p.features.components.forwards import LOOPBACK, Forward, check_free

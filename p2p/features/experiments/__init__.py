@@ -13,7 +13,7 @@ metrics, and sends their summary to the leader. The curves stay with the attempt
     commands/               p2pctl results, jobs plot and jobs diff ── chart.py (draws in a terminal)
 
 `coordination.jobs.experiments` has the pure rules: summaries, the best run and successive halving.
-`coordination.leader.attempt_reports` receives what workers report, the tables ``metrics`` and ``rungs`` of
+`coordination.leader.attempts.attempt_reports` receives what workers report, the tables ``metrics`` and ``rungs`` of
 `coordination.queue.tables` store it, and `coordination.reads.experiments` builds results and curves. The files that a
 job writes for the cluster (`p2p.worker.reports`) and the table of results (`p2p.cli.output.results`) are in the core.
 """

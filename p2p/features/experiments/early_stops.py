@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from coordination.causes import STOPPED_EARLY
 from coordination.jobs.experiments import direction, halving
-from coordination.leader.leases import StopNotice
+from coordination.leader.term.leases import StopNotice
 from coordination.queue.commands import Rung
 from p2p.features.experiments.metric_watch import MetricWatch, WatchedSeries
 from p2p.features.experiments.metrics.series import Point

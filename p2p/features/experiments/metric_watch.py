@@ -21,7 +21,7 @@ from typing import NamedTuple
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import messages
 from coordination.jobs.experiments import metric_summary
-from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.attempts.attempt_reports import LiveMetrics
 from coordination.reads.progress import BarProgress
 from p2p.features.experiments import metric_files
 from p2p.features.experiments.log_progress.reader import LogProgress

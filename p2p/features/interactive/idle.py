@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from coordination.causes import IDLE
-from coordination.leader.leases import StopNotice
+from coordination.leader.term.leases import StopNotice
 from coordination.wording import span
 from p2p.features.interactive.in_job.entry import INPUT_FILE
 from p2p.runner.client import ActivitySample

@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from coordination.jobs.values.services import Readiness
+from coordination.leader.auto_submit.service_updates import ServiceUpdates
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Lease
-from coordination.leader.service_updates import ServiceUpdates
+from coordination.leader.term.leases import Lease
 from p2p.loops.base import Loop
 from p2p.system.tasks import cancel_all, run_periodically
 

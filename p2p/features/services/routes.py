@@ -20,9 +20,9 @@ from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord, StandIn
 from coordination.jobs.values import services
 from coordination.jobs.values.services import Readiness, ServiceProbe
-from coordination.leader import service_updates
+from coordination.leader.auto_submit import service_updates
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Lease
+from coordination.leader.term.leases import Lease
 from coordination.reads.served_models import ServiceInstance
 from p2p.api.routes.jobs.ports import local_ports
 from p2p.api.routes.jobs.processes import AttemptLocation, ask_its_node

@@ -1,6 +1,6 @@
 """Lets a job exchange versions with the cluster while it runs, so that it can stay loaded.
 
-The design is in docs/internals/versions.md. The leader's side is `coordination.leader.live_files`.
+The design is in docs/internals/versions.md. The leader's side is `coordination.leader.versions.live_files`.
 
     node.py                 what this adds to a node
     following.py            keeps the windows in a job's `follow` current

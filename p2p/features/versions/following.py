@@ -23,7 +23,7 @@ from pathlib import Path
 
 from coordination.job_warnings import NOT_DELIVERED
 from coordination.jobs.values import choices
-from coordination.leader.live_files import WindowNews
+from coordination.leader.versions.live_files import WindowNews
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
 from p2p.transfer.download import Unavailable

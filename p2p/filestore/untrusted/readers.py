@@ -7,8 +7,8 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.grants import Rights
-from coordination.leader.leases import AttemptId
+from coordination.leader.placing.grants import Rights
+from coordination.leader.term.leases import AttemptId
 
 FRESH_SECONDS = 5.0  # the leader is asked about a tree at most this often
 LEADERLESS_SECONDS = 300.0  # without a leader, a download that has begun continues for this long

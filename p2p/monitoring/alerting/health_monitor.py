@@ -10,11 +10,11 @@ from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE,
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.leader import service_updates
+from coordination.leader.auto_submit import service_updates
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import LeaseVerdict
 from coordination.leader.monitoring import recurring_facts, recurring_work, stagnation, takeover
 from coordination.leader.monitoring.work_alerts import work_alerts
+from coordination.leader.term.leases import LeaseVerdict
 from coordination.operation_results import QueueFigures
 from coordination.operations import Operations
 from p2p.loops.base import Loop

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import time
 
-from coordination.leader.leases import ActivityReport
 from coordination.leader.monitoring.snapshot_warnings import FAILING, OUTSIDE
+from coordination.leader.term.leases import ActivityReport
 from coordination.reads.progress import PREPARING
 from p2p.runner.client import ActivitySample
 from p2p.worker.attempt.allocations import Allocations

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from coordination.errors import Refused
-from coordination.leader.attempt_notes import WorkerNote
+from coordination.leader.attempts.attempt_notes import WorkerNote
 from coordination.queue.tables.attempt_notes import Facts, Resumed
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting

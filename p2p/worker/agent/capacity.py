@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from coordination.errors import Refused
 from coordination.jobs import features
-from coordination.leader.leases import AttemptId, Exit
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.leases import AttemptId, Exit
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import run_periodically

@@ -18,20 +18,22 @@ from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.values.images import Pin
-from coordination.leader import live_files
-from coordination.leader.attempt_notes import WorkerNote
-from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.attempts.attempt_notes import WorkerNote
+from coordination.leader.attempts.attempt_reports import LiveMetrics
+from coordination.leader.attempts.hangs import HangAnswer
+from coordination.leader.attempts.heartbeats import LONGEST_DELAY_MS, Beat, LiveWarning
 from coordination.leader.components import following, readiness
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, CacheRequest, CacheTurn, ListedCacheEntry
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.grants import Rights
-from coordination.leader.hangs import HangAnswer
-from coordination.leader.heartbeats import LONGEST_DELAY_MS, Beat, LiveWarning
-from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import (
+from coordination.leader.permissions.job_secrets import SecretValues
+from coordination.leader.placing.grants import Rights
+from coordination.leader.placing.next_hosts import Hint
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
+from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
+from coordination.leader.term.leases import (
     ActivityReport,
     AttemptId,
     ComponentReport,
@@ -40,12 +42,10 @@ from coordination.leader.leases import (
     SaveReport,
     StopNotice,
 )
-from coordination.leader.next_hosts import Hint
-from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
-from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
-from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
+from coordination.leader.term.rounds import WorkerCapacity
+from coordination.leader.term.route_checks import ProbeListener, ProbeResult, RouteProbe
 from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
+from coordination.leader.versions import live_files
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SavedPath, SpareSnapshot
 from coordination.queue.tables.url_pins import UrlPin
 from coordination.queue.versions.published_paths import History, Outcome

@@ -16,8 +16,8 @@ from coordination import job_warnings
 from coordination.errors import OutcomeUnknown
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
-from coordination.leader.heartbeats import Beat, LiveWarning
-from coordination.leader.leases import AttemptId, StopNotice
+from coordination.leader.attempts.heartbeats import Beat, LiveWarning
+from coordination.leader.term.leases import AttemptId, StopNotice
 from p2p.runner.client import ActivitySample
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.job_secrets import SecretValues
+from coordination.leader.permissions.job_secrets import SecretValues
 from p2p.runner.client import RunnerClient
 from p2p.runner.masking import Mask
 from p2p.system.job_user import acting

@@ -1,6 +1,6 @@
 """On a far node, downloads the next version of a running job's input, such as a model, before a GPU waits for it.
 
-The leader names the versions (`coordination.leader.next_versions`). Like `prefetch`, this uses only free space,
+The leader names the versions (`coordination.leader.copies.next_versions`). Like `prefetch`, this uses only free space,
 and an attempt does whatever is still missing and reports any problem.
 """
 

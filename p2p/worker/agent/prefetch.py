@@ -1,4 +1,4 @@
-"""Fetches the files of jobs that may move to this node, as the leader's hints say (`coordination.leader.next_hosts`).
+"""Fetches the files of jobs that may move to this node, as the leader's hints say (`coordination.leader.placing.next_hosts`).
 
 A prefetch gets no secret, builds nothing, creates no folder for the job, and uses only space that is free. It shares
 its downloads with the real attempt, which does whatever is still missing and reports any problem.
@@ -17,7 +17,7 @@ from collections.abc import Awaitable
 from dataclasses import dataclass, field
 
 from coordination.errors import in_words
-from coordination.leader.next_hosts import MOST_PER_HOST, Hint
+from coordination.leader.placing.next_hosts import MOST_PER_HOST, Hint
 from coordination.retries import SLOW
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.freeing.keeper import NoRoom, size_text

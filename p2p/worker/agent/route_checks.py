@@ -1,4 +1,4 @@
-"""Measures routes to other nodes while the leader places a gang (`coordination.leader.route_checks`).
+"""Measures routes to other nodes while the leader places a gang (`coordination.leader.term.route_checks`).
 
 The node's own port cannot be used for that: it may be open on loopback only, and a firewall may treat it differently
 from the ports of gangs. So the node listens on one of those ports until the leader has no more use for it.
@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 
-from coordination.leader.route_checks import MOST_ADDRESSES, ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.term.route_checks import MOST_ADDRESSES, ProbeListener, ProbeResult, RouteProbe
 from p2p.system.tasks import cancel_all, spawn
 from p2p.worker.agent import gang_ports
 from p2p.worker.agent.dispatcher_client import DispatcherClient

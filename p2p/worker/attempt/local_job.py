@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
-from coordination.leader.job_secrets import SecretValues
+from coordination.leader.permissions.job_secrets import SecretValues
 from coordination.scheduling.fit import with_defaults
 from p2p.access import job_credentials
 from p2p.access.job_credentials import CredentialClaim

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from itertools import pairwise
 from statistics import median_high
 
-from coordination.leader.leases import SaveReport
+from coordination.leader.term.leases import SaveReport
 
 RECENT_SAVES = 5  # from which the usual size and interval are taken
 KEPT_SAVES = 1_000  # a service may save every second for weeks

@@ -20,7 +20,7 @@ from coordination.causes import (
 )
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
-from coordination.leader import failure_signs
+from coordination.leader.retrying import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span

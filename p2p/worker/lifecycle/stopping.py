@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from coordination.jobs.values import stop_signals
-from coordination.leader.leases import StopNotice
+from coordination.leader.term.leases import StopNotice
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.protocol import RunnerError
 from p2p.worker.agent.dispatcher_client import DispatcherClient

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from coordination.jobs.values import publish_if
-from coordination.leader import keeper, wanted_rules
+from coordination.leader.auto_submit.service_updates import ServiceUpdates
 from coordination.leader.definitions.applying import DefinitionApplier
-from coordination.leader.live_files import LiveFiles
-from coordination.leader.service_updates import ServiceUpdates
+from coordination.leader.versions import trimming, wanted_rules
+from coordination.leader.versions.live_files import LiveFiles
 from coordination.queue import pruning
 from coordination.queue.tables.files import FileTable
 from coordination.queue.versions import (
@@ -104,7 +104,7 @@ def trims_only_jobs(*args, real=keeping.surplus):
     return real(*args)._replace(versions=[])
 
 
-def holds_no_producer(*args, real=keeper._plan):
+def holds_no_producer(*args, real=trimming._plan):
     return real(*args)._replace(held=[])
 
 
@@ -174,7 +174,7 @@ BUGS = {
     # Liveness and growth:
     "counts_no_version": Bug(series, "count_unused", lambda *_, **__: 0, "^stalled"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),
-    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held"),
+    "holds_no_producer": Bug(trimming, "_plan", holds_no_producer, "^not held"),
     "leaves_rows": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"job_descent"}), "^growth"),
     "forgets_unfinished_jobs": Bug(Tracking, "__init__", forgets_unfinished_jobs, "^replica"),
 }

@@ -11,9 +11,9 @@ from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.values.services import NO_PORT, Readiness
 from coordination.leader.auto_submit.schedules import Scheduler
+from coordination.leader.auto_submit.service_updates import ServiceUpdates
 from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.service_updates import ServiceUpdates
 from coordination.unified_queue_populator import Populator
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.loops.base import Loop

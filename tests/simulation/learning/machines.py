@@ -8,11 +8,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import CURRENT
+from coordination.leader.attempts.heartbeats import Beat
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, StopNotice
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.leases import ActivityReport, StopNotice
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer

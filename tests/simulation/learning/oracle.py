@@ -13,7 +13,7 @@ from typing import Any
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.provenance import DEFINITION_VERSION
-from coordination.leader.rounds import for_worker
+from coordination.leader.term.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN
 from coordination.queue.versions.published_paths import Outcome

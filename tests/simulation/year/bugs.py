@@ -5,7 +5,7 @@ from __future__ import annotations
 from coordination.alerts import AlertBook
 from coordination.jobs import due_times
 from coordination.leader.auto_submit import iterations
-from coordination.leader.file_queries import FileQueries
+from coordination.leader.copies.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.monitoring import recurring_work
 from coordination.queue import pruning

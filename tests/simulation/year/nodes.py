@@ -13,8 +13,8 @@ from coordination.alerts import AlertBook
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.events import Event, EventBus
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.monitoring.queue_stats import QueueStats
+from coordination.leader.space.file_expiry import FileExpiry
 from coordination.operations import Operations
 from coordination.queue.versions.keeping import Trimmed
 from p2p.cluster.membership.member import Member, State

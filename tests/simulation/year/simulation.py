@@ -16,8 +16,8 @@ from unittest.mock import patch
 from config.settings import HealthSettings, Settings
 from coordination.errors import Refused
 from coordination.events import EventBus
-from coordination.leader import file_expiry
 from coordination.leader.monitoring import queue_stats
+from coordination.leader.space import file_expiry
 from coordination.queue import pending_lanes
 from coordination.reads.history.response import History
 from coordination.space.amounts import Space

@@ -9,8 +9,8 @@ from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.findings import pending
 from coordination.findings.checks import PendingJobs
-from coordination.leader.leases import Lease, LeaseVerdict
 from coordination.leader.monitoring.work_alerts import work_alerts
+from coordination.leader.term.leases import Lease, LeaseVerdict
 from coordination.troubles import lasting, worst_first
 
 

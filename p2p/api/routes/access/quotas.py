@@ -10,8 +10,8 @@ from pydantic import Field
 from config.submitter import MAX_CHARS
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import Number, StrictModel, Text, Whole
-from coordination.leader import quota_rules
-from coordination.leader.quota_rules import QuotaList
+from coordination.leader.permissions import quota_rules
+from coordination.leader.permissions.quota_rules import QuotaList
 from coordination.operations import check_text
 from coordination.scheduling.quotas import DEFAULT, KIND
 from p2p.access.records import RecordChange

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
-from coordination.leader.leases import AttemptId
+from coordination.leader.term.leases import AttemptId
 from p2p.api.routes.files import tree_requests
 from p2p.api.routes.files.tree_requests import root_of
 from p2p.api.server.bodies import check_query, query_int, query_text

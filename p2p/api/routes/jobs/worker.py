@@ -15,9 +15,9 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs import features
 from coordination.jobs.field_types import Number, ShortWord, StrictModel, Text, Whole
 from coordination.jobs.validation import validated
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, StopNotice
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import ActivityReport, StopNotice
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.api.routes.jobs.worker_responses import Claimed, ClaimedJob, Finished, FinishedMany, FinishedOne, Heard, Order

@@ -1,7 +1,7 @@
 """The Hugging Face caches of jobs that have an image or ``hf://`` inputs. Other jobs get nothing from the node.
 
 Inputs set HF_HUB_CACHE, which hides an HF_HOME that the program sets. If every input has a path, the program may not
-need that variable. After a cache miss, `coordination.leader.retry_decision` repeats such a job without it.
+need that variable. After a cache miss, `coordination.leader.retrying.retry_decision` repeats such a job without it.
 """
 
 from __future__ import annotations

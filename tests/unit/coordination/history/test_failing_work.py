@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer, Offer
 from tests.unit.coordination.history.test_recording import PLAYERS, fleet
 from tests.unit.coordination.leader.series.conftest import INFERENCE

@@ -6,7 +6,7 @@ from coordination.alert_catalogue import FAILURE_RATE, NODE_DEAD
 from coordination.alerts import AlertBook
 from coordination.errors import OutcomeUnknown
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.monitoring.history.recorder import IDLE_MS, FleetHistoryLoop
 from p2p.monitoring.history.troubles import CurrentTroubles, NodeAlerts

@@ -11,8 +11,8 @@ import pytest
 
 from coordination.findings.checks import PendingJobs
 from coordination.jobs.features import BASIC, CURRENT, ENGINE, EXTERNAL, of_node
-from coordination.leader.job_secrets import NoSecrets, Wanted
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.permissions.job_secrets import NoSecrets, Wanted
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer

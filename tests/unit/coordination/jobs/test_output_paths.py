@@ -13,8 +13,8 @@ from coordination.errors import InvalidInput
 from coordination.jobs.features import CURRENT, NODE, needed_by
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.submitting.submission import Submission
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob

@@ -13,7 +13,7 @@ from coordination.jobs.compound_fields import SlurmBatch
 from coordination.jobs.features import CURRENT
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values.slurm import SubmittedScript
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.jobs.test_features import Leader, leader  # noqa: F401 - a fixture
 

@@ -28,10 +28,10 @@ EXEMPT = {
     # Stored texts, which `advice.reworded` spells
     "coordination/migrations/warnings.py": {"--cuda-devices"},
     "p2p/worker/launch/gpu_names.py": {"--cuda-devices"},
-    "coordination/leader/retry_decision.py": {"--no-retry-on"},
+    "coordination/leader/retrying/retry_decision.py": {"--no-retry-on"},
     # For jobs that only a user submits: a rerun, a service, a grid and an interactive job
     "coordination/queue/tables/image_pins.py": {"--image"},
-    "coordination/leader/ended_services.py": {"--from"},
+    "coordination/leader/sources/ended_services.py": {"--from"},
     "coordination/leader/submitting/grid_jobs.py": {"--working-dir"},
     "p2p/worker/lifecycle/results.py": {"--idle-timeout"},
     # Shared by all waiting jobs with the same requirements

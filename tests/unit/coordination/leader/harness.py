@@ -7,8 +7,8 @@ from typing import Any
 
 from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import StopNotice
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.leases import StopNotice
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.drive import new_job

@@ -215,7 +215,7 @@ async def test_large_finish_request_is_split_into_several_entries(
     leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One large entry would block all others while it is applied."""
-    monkeypatch.setattr("coordination.leader.results.MOST_ENDS", 2)
+    monkeypatch.setattr("coordination.leader.attempts.results.MOST_ENDS", 2)
     await leader.dispatcher.begin_term()
     leader.apply(c.Claim(T0, "w", (c.Pick(3, None),)))
     ends = [c.AttemptDone(id, 1, "w", True, None, None, 0, True, T0, "exit") for id in ("a", "b", "unknown", "c", "a")]

@@ -12,7 +12,7 @@ import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.files.departures import FOR_REMOVAL
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.drive import T0, new_job

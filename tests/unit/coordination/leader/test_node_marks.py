@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import TELL_AGAIN_MS, ActivityReport, StopNotice
+from coordination.leader.attempts.heartbeats import Beat
 from coordination.leader.node_maintenance import LEAVING
-from coordination.leader.placement import UNMOVED_SLACK_MS
+from coordination.leader.placing.placement import UNMOVED_SLACK_MS
+from coordination.leader.term.leases import TELL_AGAIN_MS, ActivityReport, StopNotice
 from tests.support.patience import HUNG
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 

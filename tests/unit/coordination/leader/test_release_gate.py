@@ -12,12 +12,12 @@ from coordination.jobs.declaration import declarations
 from coordination.jobs.features import CURRENT, CURRENT_NODE, CURRENT_RUNNER, EXTERNAL, of_node
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.requirements import Requires
+from coordination.leader.attempts.heartbeats import Beat
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.definitions import checks
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
 from coordination.leader.monitoring.work_alerts import work_alerts
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.leases import ActivityReport
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.leader.voters import UPGRADED, Voters
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.jobs.test_features import Leader

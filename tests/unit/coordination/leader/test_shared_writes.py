@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from coordination.leader.proposals import MOST_ENDS, MOST_ITEMS
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.leader.placing.test_immediate_claims import Leader, leader

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader import quota_rules, space_holds, trust_rules
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, Lease, LeaseTable
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.permissions import quota_rules, trust_rules
+from coordination.leader.space import space_holds
+from coordination.leader.term.leases import ActivityReport, Lease, LeaseTable
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader

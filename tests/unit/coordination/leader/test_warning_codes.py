@@ -14,7 +14,7 @@ import pytest
 from coordination import job_warnings
 from coordination.job_warnings import CATALOGUE, JobWarning, WarningKind
 from coordination.jobs import error_text, outcome
-from coordination.leader.failure_signs import details_of
+from coordination.leader.retrying.failure_signs import details_of
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs

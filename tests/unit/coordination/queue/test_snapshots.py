@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 
-from coordination.leader.endings import Ending, Endings
 from coordination.leader.snapshots.offers import (
     GANG_INTERVAL_MS,
     CandidateSnapshot,
@@ -17,6 +16,7 @@ from coordination.leader.snapshots.offers import (
     Timed,
     common_moment,
 )
+from coordination.leader.term.endings import Ending, Endings
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, RUNNING, STOPPED, Snapshot

@@ -18,7 +18,7 @@ from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.monitoring.queue_stats import QueueStats
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.live import ROUTES, HttpBackend
 from coordination.operations import Operations
 from coordination.queue import commands as c

@@ -10,7 +10,7 @@ import pytest
 
 from coordination.jobs.kinds import Kind
 from coordination.leader.node_maintenance import AUTOMATIC, FIRST_PAUSE_MS, LACKING_MS
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
 from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, FailureComparison, is_the_nodes_fault

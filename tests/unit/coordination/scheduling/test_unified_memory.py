@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.reasons import tally
 from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of

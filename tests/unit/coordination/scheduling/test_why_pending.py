@@ -13,7 +13,7 @@ import pytest
 from coordination.alert_catalogue import as_alerts
 from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.leader.monitoring.work_alerts import work_alerts
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer, need_of
 from coordination.scheduling.pending_reasons import ABSENT_MS

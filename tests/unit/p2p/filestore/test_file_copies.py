@@ -13,7 +13,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
-from coordination.leader import survey_scope
+from coordination.leader.copies import survey_scope
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import all_missing, surplus_on
 from coordination.queue import commands as c

@@ -16,7 +16,7 @@ import pytest
 
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from p2p.loops import gpu_watch
 from p2p.loops.gpu_watch import GpuWatchLoop

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from config.settings import QueueSettings
 from coordination.leader.core import LeaderHooks
-from coordination.leader.job_secrets import NoSecrets
+from coordination.leader.permissions.job_secrets import NoSecrets
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import need_of

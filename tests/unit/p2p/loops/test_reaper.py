@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import ActivityReport
 from p2p.loops.job_reaper import JobReaperLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import LEASE

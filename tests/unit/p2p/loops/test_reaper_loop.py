@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.leases import Lease, LeaseTable, LeaseVerdict
+from coordination.leader.term.leases import Lease, LeaseTable, LeaseVerdict
 from p2p.loops import job_reaper as reaper_module
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 

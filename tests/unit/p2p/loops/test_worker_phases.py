@@ -6,7 +6,7 @@ from collections import Counter
 from unittest.mock import AsyncMock, Mock
 
 from coordination.errors import Refused
-from coordination.leader.leases import StopNotice
+from coordination.leader.term.leases import StopNotice
 from coordination.retries import RetryPolicy
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all

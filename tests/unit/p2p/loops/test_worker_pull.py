@@ -18,9 +18,9 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import STOP_SIGNALS
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import AttemptId, StopNotice
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import AttemptId, StopNotice
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.loops.base import ErrorCount

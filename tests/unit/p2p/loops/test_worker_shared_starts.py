@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from coordination.leader.leases import StopNotice
+from coordination.leader.term.leases import StopNotice
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import AttemptHook
 from tests.unit.p2p.loops.test_worker_pull import Worker

@@ -12,8 +12,8 @@ import pytest
 
 from coordination.job_warnings import WORK_AT_RISK, Trait
 from coordination.jobs.features import CURRENT
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import ActivityReport
 from tests.unit.coordination.jobs.test_features import Leader
 from tests.unit.coordination.leader.test_new_leader import leading
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.leases import ActivityReport, Lease, LeaseTable, LeaseVerdict
 from coordination.leader.monitoring.stalls import Stalls
+from coordination.leader.term.leases import ActivityReport, Lease, LeaseTable, LeaseVerdict
 
 MINUTE, HOUR = 60_000, 3_600_000
 CLAIMED = 1_700_000_000_000

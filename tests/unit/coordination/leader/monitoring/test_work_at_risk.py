@@ -16,7 +16,7 @@ from p2p.cli import follow
 from p2p.cli.output import jobs as show_jobs
 from p2p.worker.attempt import protection
 from p2p.worker.attempt.protection import Protection
-from tests.unit.coordination.leader import test_rulings
+from tests.unit.coordination.leader.retrying import test_rulings
 from tests.unit.coordination.leader.test_new_leader import leading
 
 MB, MINUTE = 10**6, 60_000

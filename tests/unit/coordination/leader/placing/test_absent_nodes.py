@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from coordination.errors import OutcomeUnknown
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import MOST_PATIENCE_MS, ActivityReport, AttemptId
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import MOST_PATIENCE_MS, ActivityReport, AttemptId
 from coordination.queue import commands as c
 from tests.unit.coordination.drive import T0
 from tests.unit.coordination.leader.harness import LeaderWithWorkers

@@ -1,4 +1,4 @@
-"""Placement while exited attempts store their files (`coordination.leader.leases.Exit`)."""
+"""Placement while exited attempts store their files (`coordination.leader.term.leases.Exit`)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import msgpack
 import pytest
 
 from coordination.jobs.lane import LaneKey, lane_text
-from coordination.leader.leases import Exit
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.leases import Exit
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.leader.untrusted.capacity import checked
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs

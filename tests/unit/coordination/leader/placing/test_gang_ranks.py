@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.next_hosts import KEPT_MS
+from coordination.leader.placing.next_hosts import KEPT_MS
 from coordination.leader.snapshots.offers import FUTILE, CandidateSnapshot, OfferedSnapshots
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.support.patience import HUNG

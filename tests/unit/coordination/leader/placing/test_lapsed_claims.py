@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, AttemptId
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import ActivityReport, AttemptId
 from coordination.queue import commands as c
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.leader.test_new_leader import LEASE, LocalLeader, leading

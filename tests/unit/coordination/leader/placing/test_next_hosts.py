@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from coordination.jobs.features import CURRENT
-from coordination.leader import next_hosts
+from coordination.leader.attempts.heartbeats import Beat
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
+from coordination.leader.placing import next_hosts
 from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
+from coordination.leader.term.leases import ActivityReport
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot

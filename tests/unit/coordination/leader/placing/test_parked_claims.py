@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.support.patience import HUNG

@@ -13,7 +13,7 @@ import pytest
 from coordination.jobs.features import CURRENT
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import AWAY, LOST, Absence
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot

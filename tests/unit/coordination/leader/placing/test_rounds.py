@@ -1,4 +1,4 @@
-"""Scheduling rounds (`coordination.leader.rounds`): what they read, decide and return to parked claims."""
+"""Scheduling rounds (`coordination.leader.term.rounds`): what they read, decide and return to parked claims."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.lane import LaneKey, lane_text
-from coordination.leader.rounds import MOST_HEADS, WorkerCapacity, master_port
+from coordination.leader.term.rounds import MOST_HEADS, WorkerCapacity, master_port
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ChangedLanes
 from coordination.scheduling.fit import Offer

@@ -10,9 +10,9 @@ import pytest
 
 from coordination import job_warnings
 from coordination.jobs.features import CURRENT, ROUTE_CHECKS
-from coordination.leader import route_checks
-from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.route_checks import ProbeListener, ProbeResult
+from coordination.leader.term import route_checks
+from coordination.leader.term.rounds import WorkerCapacity
+from coordination.leader.term.route_checks import ProbeListener, ProbeResult
 from coordination.scheduling.gangs import PATIENCE_MS
 from p2p.worker.agent.heartbeats import _warning_of
 from p2p.worker.attempt.allocations import Allocations

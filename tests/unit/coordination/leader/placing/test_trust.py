@@ -11,8 +11,8 @@ import pytest
 
 from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT, TAKES_MEMBERS, TAKES_UNTRUSTED_CODE, TRUSTED
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.job_secrets import NoSecrets
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.permissions.job_secrets import NoSecrets
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT, TURNS, Leader
 from tests.unit.coordination.leader.test_new_leader import leading

@@ -10,9 +10,10 @@ import pytest
 
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader import awaited_files, rounds
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.files.holders import FilesReport
+from coordination.leader.sources import awaited_files
+from coordination.leader.term import rounds
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot

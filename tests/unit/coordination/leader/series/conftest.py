@@ -6,7 +6,7 @@ import json
 import pytest
 
 from coordination import causes
-from coordination.leader.rounds import for_worker
+from coordination.leader.term.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from tests.unit.coordination.leader.definitions.conftest import Fleet

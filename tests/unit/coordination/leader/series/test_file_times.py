@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from coordination.leader import awaited_files
+from coordination.leader.sources import awaited_files
 from coordination.leader.untrusted import calls
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs

@@ -6,8 +6,8 @@ import pytest
 
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.values.services import NO_PORT, Readiness
-from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.service_updates import SHORT_DRAIN_MS, ServiceUpdates
+from coordination.leader.auto_submit.service_updates import SHORT_DRAIN_MS, ServiceUpdates
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.leader.voters import Voters
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs

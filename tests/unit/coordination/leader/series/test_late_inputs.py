@@ -5,8 +5,8 @@ import pytest
 from coordination.errors import InvalidInput
 from coordination.jobs.features import NODE
 from coordination.jobs.values import choices
-from coordination.leader import trust_rules
 from coordination.leader.auto_submit.schedules import Scheduler
+from coordination.leader.permissions import trust_rules
 from coordination.queue import commands as c
 from coordination.queue import origins
 from coordination.reads.specs import body_of

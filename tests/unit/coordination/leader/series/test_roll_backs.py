@@ -3,7 +3,7 @@
 import pytest
 
 from coordination.errors import InvalidInput, Refused
-from coordination.leader import awaited_files
+from coordination.leader.sources import awaited_files
 from coordination.leader.voters import Voters
 from coordination.queue import commands as c
 from coordination.queue.versions.keeping import PIN, WITHDRAWN_MS

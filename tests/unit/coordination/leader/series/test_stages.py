@@ -1,13 +1,13 @@
-"""A triggered job takes the slot of the job that triggered it (`coordination.leader.expected_jobs`)."""
+"""A triggered job takes the slot of the job that triggered it (`coordination.leader.term.expected_jobs`)."""
 
 import asyncio
 
 import pytest
 
 from coordination.jobs.kinds import Kinds
-from coordination.leader.expected_jobs import HOLD_MS
-from coordination.leader.leases import Exit
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.expected_jobs import HOLD_MS
+from coordination.leader.term.leases import Exit
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.stages import stages_of
 from tests.support.patience import HUNG
 from tests.unit.coordination.leader.series.conftest import LEARNING

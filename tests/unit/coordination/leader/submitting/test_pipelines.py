@@ -17,8 +17,8 @@ from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput, Refused
 from coordination.job_warnings import OUTPUT_ABSENT
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.files.holders import FilesReport
+from coordination.leader.space.file_expiry import FileExpiry
 from coordination.queue import commands as c
 from coordination.queue import dependencies
 from coordination.queue.state_machine import QueueState

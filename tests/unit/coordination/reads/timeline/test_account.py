@@ -10,9 +10,9 @@ import pytest
 
 from coordination import causes
 from coordination.errors import Refused
-from coordination.leader.attempt_notes import WorkerNote
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
+from coordination.leader.attempts.attempt_notes import WorkerNote
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import ActivityReport
 from coordination.queue import commands as c
 from coordination.queue.tables import attempt_notes
 from coordination.queue.tables.files import Outputs

@@ -7,7 +7,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.access import confinement, untrusted

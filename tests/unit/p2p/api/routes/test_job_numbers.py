@@ -3,7 +3,7 @@
 # ruff: noqa: F811 - tests take the imported fixture as a parameter
 from __future__ import annotations
 
-from coordination.leader.rounds import for_worker
+from coordination.leader.term.rounds import for_worker
 from coordination.queue import commands as c
 from tests.unit.p2p.api.team import Team, team  # noqa: F401
 

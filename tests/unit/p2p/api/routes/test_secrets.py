@@ -3,7 +3,7 @@
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.access import secret_keys

@@ -12,8 +12,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.http.link import Links, address
-from coordination.leader import grants
-from coordination.leader.grants import Rights
+from coordination.leader.placing import grants
+from coordination.leader.placing.grants import Rights
 from p2p.filestore.storing.store import Store
 from p2p.filestore.untrusted import readers
 from p2p.filestore.untrusted.depositor import Depositor

@@ -16,7 +16,7 @@ import pytest
 from aiohttp import web
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.api.server import forward

@@ -11,7 +11,7 @@ import pytest
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.health import NEWS_SECONDS, with_dead_nodes
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.membership.member import Member, State, first_record
 from p2p.cluster.network import Network

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from coordination import job_warnings
-from coordination.leader.failure_signs import FailureSigns, signs_of, with_summary, with_valid_details
+from coordination.leader.retrying.failure_signs import FailureSigns, signs_of, with_summary, with_valid_details
 from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.runner.logs import tail

@@ -18,9 +18,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, Exit, StopNotice
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.attempts.heartbeats import Beat
+from coordination.leader.term.leases import ActivityReport, Exit, StopNotice
+from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.commands import AttemptDone
 from coordination.scheduling.fit import GpuOffer, Offer

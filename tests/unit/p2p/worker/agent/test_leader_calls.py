@@ -13,9 +13,10 @@ import pytest
 from coordination.errors import Refused
 from coordination.job_warnings import INPUTS
 from coordination.jobs.values.images import Pin
-from coordination.leader import live_files
-from coordination.leader.attempt_notes import WorkerNote
-from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.attempts.attempt_notes import WorkerNote
+from coordination.leader.attempts.attempt_reports import LiveMetrics
+from coordination.leader.attempts.hangs import HangAnswer
+from coordination.leader.attempts.heartbeats import Beat, LiveWarning
 from coordination.leader.components import readiness
 from coordination.leader.components.following import (
     Announcement,
@@ -30,15 +31,14 @@ from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Cach
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.grants import Rights
-from coordination.leader.hangs import HangAnswer
-from coordination.leader.heartbeats import Beat, LiveWarning
-from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, HangReport
-from coordination.leader.next_hosts import Hint
-from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.permissions.job_secrets import SecretValues
+from coordination.leader.placing.grants import Rights
+from coordination.leader.placing.next_hosts import Hint
 from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
+from coordination.leader.term.leases import ActivityReport, AttemptId, ComponentReport, HangReport
+from coordination.leader.term.route_checks import ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.versions import live_files
 from coordination.queue import commands as c
 from coordination.queue.tables.url_pins import UrlPin
 from coordination.queue.versions.published_paths import History, Outcome

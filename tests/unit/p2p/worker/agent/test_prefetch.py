@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from coordination.leader.next_hosts import Hint
+from coordination.leader.placing.next_hosts import Hint
 from coordination.scheduling.fit import Offer
 from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.storing.store import Missing, Store

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.rounds import for_worker
+from coordination.leader.term.rounds import for_worker
 from coordination.reads.specs import SpecInQueue, body_of
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.launch.start_specs import thread_limits

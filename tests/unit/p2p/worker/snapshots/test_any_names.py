@@ -13,7 +13,7 @@ import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
 from p2p.worker.snapshots.names import has_temporary_suffix, is_log
-from tests.unit.coordination.leader.test_rulings import RUN, leader  # noqa: F401 - a fixture
+from tests.unit.coordination.leader.retrying.test_rulings import RUN, leader  # noqa: F401 - a fixture
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, most_lost, saved_in
 

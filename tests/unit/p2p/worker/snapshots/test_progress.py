@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from coordination.queue.tables.snapshots import SnapshotTable
+from tests.unit.coordination.leader.retrying.test_rulings import RUN, Leader
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_rulings import RUN, Leader
 from tests.unit.coordination.queue.test_snapshot_ranking import keeping
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
 from tests.unit.p2p.worker.snapshots.test_any_names import STEMS, seeds

@@ -1,0 +1,1 @@
+"""What follows a failed attempt. Start with `retry_decision`."""

@@ -1,0 +1,6 @@
+"""The leader's state in memory, which each term builds anew.
+
+`leases` says which worker has which attempt, and `endings` which given-up attempts may still be running. Workers'
+claims wait in `rounds`, which keeps room for `expected_jobs` and asks for `route_checks`. `coordination.leader.core`
+holds this state, so nothing here imports it.
+"""
