@@ -33,7 +33,7 @@ from coordination.queue.tables.files import Outputs
 from p2p.features.pools.store import PAST_MACHINE
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, Tree, tree_of
-from p2p.worker.agent.logs import log_trees
+from p2p.worker.logs import log_trees
 from tests.support.nodes import NodeProcess
 
 BATCH_JOBS = 100

@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def upgraded(store: Path, url_digest: bytes) -> tuple[str, str, float] | None:
-    """The fields of a `p2p.worker.agent.inputs.remote.CachedUrl`, or None if there is no record. Blocks."""
+    """The fields of a `p2p.worker.inputs.remote.CachedUrl`, or None if there is no record. Blocks."""
     try:
         record = json.loads((store / "remote" / url_digest.hex()[:32] / "record.json").read_bytes())
         return record["root"], record["mark"], record["checked_at"]

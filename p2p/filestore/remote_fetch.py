@@ -3,7 +3,7 @@
 ``https://`` and ``http://`` name a single file, and ``user:password@`` is sent as basic authentication. Other URLs go
 through fsspec and may name folders. A *mark* identifies a version, so that unchanged content is not fetched again.
 Content without a mark is fetched at every check. Repositories on the Hugging Face hub have their own program,
-`p2p.worker.agent.inputs.hub_fetch`.
+`p2p.worker.inputs.hub_fetch`.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.system.tasks import cancel_all
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.dispatcher_client import DispatcherClient
 
 log = logging.getLogger("p2p.node")
 

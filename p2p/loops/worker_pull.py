@@ -21,22 +21,14 @@ from p2p.loops.base import ErrorCount, Loop
 from p2p.runner.client import AttemptReport, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.system.tasks import cancel_all
-from p2p.worker.agent.attempt_notes import AttemptNotes
-from p2p.worker.agent.capacity import CapacityReporter, ExitedAttempts, NodeSite
-from p2p.worker.agent.confinement_watch import ConfinementWatch
-from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.folder_pruning import FolderPruner
-from p2p.worker.agent.gang_ports import GangPorts
-from p2p.worker.agent.heartbeats import HeartbeatSender
-from p2p.worker.agent.job_files import AttemptFiles
-from p2p.worker.agent.job_secrets import JobSecrets
-from p2p.worker.agent.logs.job_logs import JobLogs
-from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.resume_reports import ResumeReports, record_restore
-from p2p.worker.agent.route_checks import RouteProber
-from p2p.worker.agent.usage_samples import UsageSampler
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key
+from p2p.worker.credentials.job_secrets import JobSecrets
+from p2p.worker.disk.folder_pruning import FolderPruner
+from p2p.worker.disk.quota_faults import QuotaFaults
+from p2p.worker.dispatcher_client import DispatcherClient
+from p2p.worker.gangs.gang_ports import GangPorts
+from p2p.worker.gangs.route_checks import RouteProber
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import NO_ANSWER, LeaderRetries
 from p2p.worker.lifecycle import connection
@@ -44,6 +36,7 @@ from p2p.worker.lifecycle.adoption import Adoption
 from p2p.worker.lifecycle.connection import runner_too_old
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.job_files import AttemptFiles
 from p2p.worker.lifecycle.leaving import Leaving
 from p2p.worker.lifecycle.outbox import ResultOutbox
 from p2p.worker.lifecycle.preparing import Preparer
@@ -51,6 +44,13 @@ from p2p.worker.lifecycle.runner_reports import RunnerReports
 from p2p.worker.lifecycle.starting import AttemptStarter
 from p2p.worker.lifecycle.stopping import AttemptStopper
 from p2p.worker.lifecycle.watchers import NamedWork, Watchers
+from p2p.worker.logs.job_logs import JobLogs
+from p2p.worker.to_leader.attempt_notes import AttemptNotes
+from p2p.worker.to_leader.capacity import CapacityReporter, ExitedAttempts, NodeSite
+from p2p.worker.to_leader.confinement_watch import ConfinementWatch
+from p2p.worker.to_leader.heartbeats import HeartbeatSender
+from p2p.worker.to_leader.resume_reports import ResumeReports, record_restore
+from p2p.worker.to_leader.usage_samples import UsageSampler
 
 
 class WorkerPullLoop(Loop):

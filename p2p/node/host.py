@@ -29,7 +29,7 @@ from p2p.system import disk_space
 from p2p.system.job_user import UnusableJobUser
 from p2p.system.locks import CannotLock
 from p2p.system.tasks import run_periodically
-from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.inputs.remote import RemoteInputs
 from p2p.worker.launch import job_site
 
 LOG_EVERY_SECONDS = 5.0

@@ -52,9 +52,9 @@ from p2p.raft.driver import Driver
 from p2p.raft.storage.disk import DiskLog
 from p2p.startup.respawn import is_keeper
 from p2p.system.tls import Tls
-from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.gpu.record import GpuUseLog
+from p2p.worker.inputs.remote import RemoteInputs
 from p2p.worker.launch.job_site import JobSite
 from p2p.worker.machine.usage_history import UsageHistory
 

@@ -25,38 +25,38 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.status.node_info import Hardware
 from p2p.node.parts import NodeParts, log
 from p2p.runner.client import RunnerClient
-from p2p.worker.agent.capacity import NodeSite
-from p2p.worker.agent.disk_guard import DiskGuard
-from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.full_disk import FullDisk
-from p2p.worker.agent.inputs.hub_caches import HubCaches
-from p2p.worker.agent.inputs.pins import ask_leader
-from p2p.worker.agent.inputs.work_folder import WorkFolders
-from p2p.worker.agent.job_files import AttemptFiles
-from p2p.worker.agent.job_secrets import JobSecrets
-from p2p.worker.agent.logs.job_logs import JobLogs
-from p2p.worker.agent.next_versions import NextVersions
-from p2p.worker.agent.outputs.outside_files import OutsideFiles
-from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.agent.prefetch import Prefetcher
-from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.route_checks import RouteProber
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.credentials.job_secrets import JobSecrets
+from p2p.worker.disk.disk_guard import DiskGuard
+from p2p.worker.disk.full_disk import FullDisk
+from p2p.worker.disk.quota_faults import QuotaFaults
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.folders import log_limits
+from p2p.worker.gangs.route_checks import RouteProber
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.cuda_check import CudaCheck
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import AttemptHook, WorkerHooks
+from p2p.worker.inputs.hub_caches import HubCaches
+from p2p.worker.inputs.pins import ask_leader
+from p2p.worker.inputs.work_folder import WorkFolders
 from p2p.worker.inspection import accounts
 from p2p.worker.launch import gang_interface
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
+from p2p.worker.lifecycle.job_files import AttemptFiles
+from p2p.worker.logs.job_logs import JobLogs
 from p2p.worker.machine.resources import detect
+from p2p.worker.outputs.outside_files import OutsideFiles
+from p2p.worker.outputs.undeclared import UndeclaredFiles
+from p2p.worker.prefetching.next_versions import NextVersions
+from p2p.worker.prefetching.prefetch import Prefetcher
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.received import ReceivedPieces
+from p2p.worker.to_leader.capacity import NodeSite
 
 
 async def start_gpu_sampler(node: NodeParts) -> None:

@@ -47,7 +47,7 @@ class Denied(CannotStart):
 
 
 class Ahead(Protocol):
-    """The means of a prefetch (`p2p.worker.agent.prefetch`). Both methods raise OSError if space is short."""
+    """The means of a prefetch (`p2p.worker.prefetching.prefetch`). Both methods raise OSError if space is short."""
 
     @property
     def is_spare(self) -> bool:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.worker.agent.inputs import copies
+from p2p.worker.inputs import copies
 from tests.lab.lab import eventually
 from tests.lab.users import as_member
 from tests.support import confinement_probe

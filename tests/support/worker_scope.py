@@ -13,7 +13,7 @@ from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.fit import Offer
-from p2p.worker.agent.dispatcher_client import capacity_message
+from p2p.worker.dispatcher_client import capacity_message
 from tests.support.route_policies import ROLES, TABLE
 
 # Each with the test of its limits.

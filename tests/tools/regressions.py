@@ -167,7 +167,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a guessed value changes a job's output": Fault(
         "3dc0cbb9f",
-        "p2p/worker/agent/unsealing.py",
+        "p2p/worker/credentials/unsealing.py",
         "sorted(filter(credentials.may_be_masked, values))",
         "sorted(values)",
         "tests/unit/coordination/jobs/test_sealing.py::test_only_values_that_are_unlike_results_are_masked",
@@ -288,10 +288,10 @@ FAULTS: dict[str, Fault] = {
     # Versions and triggers
     "a lost gate publishes its scratch files": Fault(
         "ad125589",
-        "p2p/worker/agent/outputs/undeclared.py",
+        "p2p/worker/outputs/undeclared.py",
         " and job.spec.publish_if != HAS_OUTPUTS",
         "",
-        "tests/unit/p2p/worker/agent/outputs/test_undeclared.py::test_stray_file_is_not_published_for_a_gate_that_has_lost",
+        "tests/unit/p2p/worker/outputs/test_undeclared.py::test_stray_file_is_not_published_for_a_gate_that_has_lost",
     ),
     "a job that runs again keeps its first verdict": Fault(
         "ad125589",
@@ -331,7 +331,7 @@ FAULTS: dict[str, Fault] = {
     # Copies and sites
     "a job completes on one copy during an outage": Fault(
         "a2202342",
-        "p2p/worker/agent/job_files.py",
+        "p2p/worker/lifecycle/job_files.py",
         "if completed(report) else replicate()",
         "if False else replicate()",
         "tests/cluster/files/test_single_copies.py::test_job_frees_its_gpu_and_completes_only_when_the_other_node_has_its_outputs",
@@ -515,10 +515,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a late heartbeat is cancelled": Fault(
         "e996903d",
-        "p2p/worker/agent/heartbeats.py",
+        "p2p/worker/to_leader/heartbeats.py",
         "if not sending.done():",
         "if sending.cancel():",
-        "tests/unit/p2p/worker/agent/test_heartbeats.py::test_leases_are_renewed_by_a_late_heartbeat_or_by_the_next",
+        "tests/unit/p2p/worker/to_leader/test_heartbeats.py::test_leases_are_renewed_by_a_late_heartbeat_or_by_the_next",
     ),
     "no connection gets through a full uplink": Fault(
         "e996903d",
@@ -532,7 +532,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/attempts/heartbeats.py",
         "if is_delayed:",
         "if False:",
-        "tests/unit/p2p/worker/agent/test_dispatcher_client.py::test_delayed_heartbeat_releases_only_a_much_older_claim",
+        "tests/unit/p2p/worker/test_dispatcher_client.py::test_delayed_heartbeat_releases_only_a_much_older_claim",
     ),
     "the code of a kind is deleted as unused": Fault(
         "569780bc",
@@ -673,7 +673,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "follow drops the learner's undeclared model": Fault(
         "905ba3c8",
-        "p2p/worker/agent/outputs/job_outputs.py",
+        "p2p/worker/outputs/job_outputs.py",
         "set(job.spec.output_paths) - set(job.spec.followed)",
         "True",
         "tests/cluster/cli/test_components.py"
@@ -818,10 +818,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "results pile up behind a slow link": Fault(
         "976ff4e9",
-        "p2p/worker/agent/capacity.py",
+        "p2p/worker/to_leader/capacity.py",
         "holds = has_released and min(left) < -ROUNDING",
         "holds = False",
-        "tests/unit/p2p/worker/agent/test_exits.py::test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe",
+        "tests/unit/p2p/worker/to_leader/test_exits.py::test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe",
     ),
     "a download takes over a job's file": Fault(
         "f19e9349",
@@ -839,17 +839,17 @@ FAULTS: dict[str, Fault] = {
     ),
     "users share a Hugging Face cache": Fault(
         "079e932b",
-        "p2p/worker/agent/inputs/hub_caches.py",
+        "p2p/worker/inputs/hub_caches.py",
         "owner = job.spec.user, job.spec.confined,",
         "owner = job.spec.confined,",
-        "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_cache_of_a_user_is_not_deleted_while_that_user_has_a_job",
+        "tests/unit/p2p/worker/inputs/test_hub_inputs.py::test_cache_of_a_user_is_not_deleted_while_that_user_has_a_job",
     ),
     "a URL input waits for a dead node": Fault(
         "6ac2c9c4",
-        "p2p/worker/agent/inputs/remote.py",
+        "p2p/worker/inputs/remote.py",
         "await self._files.is_on_a_node(known.root)",
         "True",
-        "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_url_is_downloaded_again_without_a_wait_for_the_dead_node_that_had_it",
+        "tests/unit/p2p/worker/inputs/test_shared_urls.py::test_url_is_downloaded_again_without_a_wait_for_the_dead_node_that_had_it",
     ),
     "a job is placed where its snapshot does not fit": Fault(
         "c1d318d8",
@@ -884,14 +884,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/space/node_plan.py",
         "wanted_free.bytes if is_enough else",
         "wanted_free.bytes if True else",
-        "tests/unit/p2p/worker/agent/test_disk_room.py::test_folders_are_deleted_only_if_that_meets_the_request",
+        "tests/unit/p2p/worker/disk/test_disk_room.py::test_folders_are_deleted_only_if_that_meets_the_request",
     ),
     "a job completes with outputs that no node has": Fault(
         "1159b1c5",
-        "p2p/worker/agent/job_files.py",
+        "p2p/worker/lifecycle/job_files.py",
         "if not all(copies.nodes for copies in copied):",
         "if False:",
-        "tests/unit/p2p/worker/agent/test_only_copies.py::test_job_fails_if_no_node_has_its_outputs",
+        "tests/unit/p2p/worker/lifecycle/test_only_copies.py::test_job_fails_if_no_node_has_its_outputs",
     ),
     "a folder with an only copy is deleted first": Fault(
         "6d854774",
@@ -1091,7 +1091,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/lifecycle/outbox.py",
         "{*batch.unstored, *awaited_logs, ",
         "{*batch.unstored, ",
-        "tests/unit/p2p/worker/agent/test_job_logs.py::test_results_of_short_jobs_wait_for_their_logs_which_share_a_tree",
+        "tests/unit/p2p/worker/logs/test_job_logs.py::test_results_of_short_jobs_wait_for_their_logs_which_share_a_tree",
     ),
     "logs succeeds without the beginning": Fault(
         "9c2554af",
@@ -1137,7 +1137,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "files outside the project are lost without a warning": Fault(
         "0cb49881",
-        "p2p/worker/agent/job_files.py",
+        "p2p/worker/lifecycle/job_files.py",
         "*few_copies, *outside]",
         "*few_copies]",
         "tests/cluster/cli/test_run_paths.py::test_files_outside_the_project_are_named_and_can_be_fetched",
@@ -1286,7 +1286,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a member's URL is redirected to the node": Fault(
         "5114dd7e",
-        "p2p/worker/agent/inputs/confined_fetch.py",
+        "p2p/worker/inputs/confined_fetch.py",
         "sys.addaudithook(partial(_check, set(_named_servers())))",
         "pass",
         "tests/unit/p2p/worker/behalf/test_urls.py::test_redirect_to_the_node_itself_is_not_followed",
@@ -1414,7 +1414,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a machine with the same private address passes for a member": Fault(
         "81f8589b",
-        "p2p/worker/agent/route_checks.py",
+        "p2p/worker/gangs/route_checks.py",
         '_proof(listener.key, nonce, writer.get_extra_info("peername")[0])',
         "answer",
         "tests/unit/p2p/worker/test_route_probe.py::test_other_node_at_the_same_address_and_port_is_not_a_route",
@@ -2094,7 +2094,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/reads/resume_warnings.py",
         "checks = resume_check_table.failed(run, seq)",
         "checks = []",
-        "tests/unit/p2p/worker/agent/test_resume_reports.py::test_warning_outlasts_later_attempts_and_notifies_once",
+        "tests/unit/p2p/worker/to_leader/test_resume_reports.py::test_warning_outlasts_later_attempts_and_notifies_once",
     ),
     "a full store evicts the earlier snapshots of a pinned job": Fault(
         "785310b7",
@@ -2178,7 +2178,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/filestore/storing/ready_copies.py",
         "if copy.is_sound:",
         "if True:",
-        "tests/unit/p2p/worker/agent/test_prefetch.py::test_copy_of_a_corrupt_object_is_not_given_to_a_job",
+        "tests/unit/p2p/worker/prefetching/test_prefetch.py::test_copy_of_a_corrupt_object_is_not_given_to_a_job",
     ),
     # Drivers of URLs
     "an upgrade loses the drivers that were installed by hand": Fault(
@@ -2258,10 +2258,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "the files of a gated model are reused for another user": Fault(
         "909f5cce",
-        "p2p/worker/agent/inputs/remote.py",
+        "p2p/worker/inputs/remote.py",
         "entry.key == self._remote(url, remote.access).key",
         "True",
-        "tests/unit/p2p/worker/agent/inputs/test_hub_downloads.py"
+        "tests/unit/p2p/worker/inputs/test_hub_downloads.py"
         "::test_files_of_a_gated_model_are_not_reused_for_another_user",
     ),
     "unified memory is granted twice": Fault(
@@ -2317,10 +2317,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a writing job takes the whole ballast": Fault(
         "24ec6219",
-        "p2p/worker/agent/full_disk.py",
+        "p2p/worker/disk/full_disk.py",
         "self._ballast.halve()",
         "self._ballast.drop()",
-        "tests/unit/p2p/worker/agent/test_full_disk.py::test_each_exit_gets_space_although_a_job_keeps_writing",
+        "tests/unit/p2p/worker/disk/test_full_disk.py::test_each_exit_gets_space_although_a_job_keeps_writing",
     ),
     "an earlier client's digests of mapped files are trusted": Fault(
         "cc56e374",
@@ -2345,7 +2345,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a restore that fills the quota blocks the journal": Fault(
         "cf0d1396",
-        "p2p/worker/agent/quota_faults.py",
+        "p2p/worker/disk/quota_faults.py",
         "if job.ended and job.started_ms is None",
         "if False",
         "tests/unit/p2p/filestore/test_quota.py::test_ballast_is_released_if_preparing_an_attempt_has_filled_the_volume",
@@ -2611,24 +2611,24 @@ FAULTS: dict[str, Fault] = {
     ),
     "an outdated copy of a URL is used": Fault(
         "ea0b3b0a",
-        "p2p/worker/agent/inputs/remote.py",
+        "p2p/worker/inputs/remote.py",
         " and _cannot_change(remote.url, remote.newest)",
         "",
-        "tests/unit/p2p/worker/agent/inputs/test_remote_inputs.py::test_cached_copy_is_not_used_if_the_server_is_unavailable",
+        "tests/unit/p2p/worker/inputs/test_remote_inputs.py::test_cached_copy_is_not_used_if_the_server_is_unavailable",
     ),
     "a pinned gated model reaches another user": Fault(
         "6800f2e9",
-        "p2p/worker/agent/inputs/remote.py",
+        "p2p/worker/inputs/remote.py",
         " and _may_share_pin(job, remote)",
         "",
-        "tests/unit/p2p/worker/agent/inputs/test_hub_downloads.py::test_gated_model_that_is_pinned_for_a_confined_retry_reaches_no_other_user",
+        "tests/unit/p2p/worker/inputs/test_hub_downloads.py::test_gated_model_that_is_pinned_for_a_confined_retry_reaches_no_other_user",
     ),
     "an array mixes two contents of a URL": Fault(
         "ea0b3b0a",
-        "p2p/worker/agent/inputs/remote.py",
+        "p2p/worker/inputs/remote.py",
         "if pin is None or pin.root == present.root:",
         "if True:",
-        "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_pinned_content_that_cannot_be_copied_is_downloaded_again_or_fails",
+        "tests/unit/p2p/worker/inputs/test_shared_urls.py::test_pinned_content_that_cannot_be_copied_is_downloaded_again_or_fails",
     ),
     "a misspelled name is an empty input": Fault(
         "ea0b3b0a",

@@ -1,4 +1,4 @@
-"""Finds the versions of a worker's inputs that its next jobs will probably need (`p2p.worker.agent.next_versions`)."""
+"""Finds the versions of a worker's inputs that its next jobs will probably need (`p2p.worker.prefetching.next_versions`)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Predicts where a job that is about to lose its node will run next, so that this host can fetch its files early.
 
 A node is *suspected* long before its leases lapse. The likely next host of each of its jobs then gets a `Hint`, and
-placement prefers that host. A hint reserves nothing and is not journaled. `p2p.worker.agent.prefetch` acts on it.
+placement prefers that host. A hint reserves nothing and is not journaled. `p2p.worker.prefetching.prefetch` acts on it.
 
 An environment or an ``hf://`` input is only on the nodes that have used it, and would be lost with the only one. The
 next host of a job that has a snapshot therefore also gets one hint while all is well, for which it copies just those.

@@ -1,7 +1,7 @@
 """Has workers measure the routes that placement wants (`coordination.scheduling.routes`). Belongs to one term.
 
 The leader may be unable to connect to a worker, so the response to its claim *summons* it. The worker then opens a
-listener, and polls `next_probes` until it is no longer needed. Its side is `p2p.worker.agent.route_checks`.
+listener, and polls `next_probes` until it is no longer needed. Its side is `p2p.worker.gangs.route_checks`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The calls to the leader that are open to an untrusted node. Any call that is not in `OPEN` is closed.
 
-Each method has the name of a call (`p2p.worker.agent.dispatcher_client`) and the arguments of the leader's method,
+Each method has the name of a call (`p2p.worker.dispatcher_client`) and the arguments of the leader's method,
 which are checked against its annotations first. Naming another node is an error (403). An attempt that was not given to
 the caller is treated like one that does not exist, because an honest node may report a job that was deleted.
 """

@@ -28,7 +28,7 @@ class Facts(TypedDict, total=False):
 
     # From its worker, which for a gang is that of rank 0:
     started: int  # its process
-    working: int  # see `p2p.worker.agent.attempt_notes.FirstWork`
+    working: int  # see `p2p.worker.to_leader.attempt_notes.FirstWork`
     checkpointed: int  # it last wrote ``checkpoint.json``
     ended: int  # its process
     is_rough: bool  # `ended` or `silent` is only an estimate

@@ -35,7 +35,7 @@ from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
 from p2p.monitoring.status.node_info import Resources
 from p2p.raft.journal import snapshot
-from p2p.worker.agent import dispatcher_client
+from p2p.worker import dispatcher_client
 
 routes = Routes()
 
@@ -240,7 +240,7 @@ async def chunk(request: web.Request) -> web.Response:
 
 @routes.post("/peer/desk/{call}", Policy(NODE, LOCAL, held=True, for_workers=True))
 async def dispatcher_call(request: web.Request) -> web.Response:
-    """Executes a worker's call to the leader's dispatcher (`p2p.worker.agent.dispatcher_client`)."""
+    """Executes a worker's call to the leader's dispatcher (`p2p.worker.dispatcher_client`)."""
     check_query(request)
     node_context = context(request)
     body = await read_object(request)

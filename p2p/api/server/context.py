@@ -47,9 +47,9 @@ from p2p.monitoring.status.gpu_table import LocalGpu
 from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, WholeStatus
 from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
-from p2p.worker.agent.inputs.url_helpers import Errands
 from p2p.worker.folders.job_folders import Cleaned
 from p2p.worker.gpu.record import GpuUseLog
+from p2p.worker.inputs.url_helpers import Errands
 from p2p.worker.inspection.ports import Port, PortConnection
 from p2p.worker.machine.usage_history import UsageHistory
 

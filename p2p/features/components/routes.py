@@ -24,7 +24,7 @@ from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.cluster.transport.streams import TunnelStream
 from p2p.features.components.connections import ForwardedConnection, set_up
 from p2p.node.parts import NodeParts
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.dispatcher_client import DispatcherClient
 
 routes = Routes(tag="peer")
 

@@ -17,8 +17,8 @@ from coordination.jobs.values.images import Pin
 from p2p.features.containers.pulls import ImagePuller, Pulled, PullFailed
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.system.tasks import run_periodically
-from p2p.worker.agent.job_secrets import Retrying
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.credentials.job_secrets import Retrying
 
 PROGRESS_SECONDS = 1.0
 MOST_REMEMBERED = 256  # arrays

@@ -30,9 +30,9 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker import side_process
-from p2p.worker.agent.inputs import env_files
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
+from p2p.worker.inputs import env_files
 from p2p.worker.reports.small_files import last_bytes, opened, write_new
 
 FOLDERS, OPENED, COMPILED = "folders", "opened", "compiled"

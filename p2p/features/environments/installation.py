@@ -23,8 +23,8 @@ from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete, write_behind
 from p2p.transfer.sending.scan import all_files, scan
 from p2p.transfer.tree import BadTree, Entry, shown
-from p2p.worker.agent.inputs.copies import disk_bytes
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.inputs.copies import disk_bytes
 
 FOLDER = "installed"  # a build's directory gets this name, so the paths that are recorded in its files lead nowhere
 LARGE_BYTES = 32 << 20  # a smaller result is stored before its jobs start

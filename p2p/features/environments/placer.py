@@ -2,7 +2,7 @@
 Python, and activates it. Blocks.
 
 The environments in a result are overlays of the node's one copy if the host and the job allow that. Otherwise they are
-private copies, which pass from job to job (`p2p.worker.agent.inputs.copies`). Either way, a job's writes reach no
+private copies, which pass from job to job (`p2p.worker.inputs.copies`). Either way, a job's writes reach no
 other job. Until a result is stored, its files come from its `installation`.
 """
 
@@ -25,10 +25,10 @@ from p2p.filestore.storing.store import Store
 from p2p.filestore.storing.unpack import Write
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry
-from p2p.worker.agent.inputs.copies import InputCopies
-from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import overlays
+from p2p.worker.inputs.copies import InputCopies
+from p2p.worker.inputs.input_paths import make_parents, remove_conflicts
 from p2p.worker.workspace import input_notes, mount_rules
 from p2p.worker.workspace.input_notes import InputNotes
 

@@ -33,10 +33,10 @@ from p2p.filestore.storing.store import Missing
 from p2p.filestore.tree_cache import Cached
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.tree import BadTree
-from p2p.worker.agent.inputs.input_paths import PathBlocked
-from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.hooks import Ahead, Setup
+from p2p.worker.inputs.input_paths import PathBlocked
+from p2p.worker.inputs.work_folder import WorkFolders, placing
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine.job_environment import VENV
 

@@ -19,8 +19,8 @@ from coordination.leader.term.leases import StopNotice
 from coordination.queue.commands import Rung
 from p2p.features.experiments.metric_watch import MetricWatch, WatchedSeries
 from p2p.features.experiments.metrics.series import Point
-from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
 

@@ -16,9 +16,9 @@ from p2p.features.experiments.metrics import best_files, file_sources, history
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
-from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest, walk
+from p2p.worker.outputs import changes
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces, list_place
 from p2p.worker.snapshots.restore import Contents

@@ -33,9 +33,9 @@ from p2p.features.experiments.metrics.series import Point
 from p2p.runner.confinement.behalf import thread_time
 from p2p.system.job_user import acting
 from p2p.system.tasks import run_periodically
-from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.worker.hooks import NOTHING, AttemptHook, CollectedMetrics, MetricReader
 from p2p.worker.reports import progress_log, report_file

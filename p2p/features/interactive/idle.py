@@ -23,12 +23,12 @@ from p2p.runner.client import ActivitySample
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.system.job_user import acting
 from p2p.system.tasks import wait_for_event
-from p2p.worker.agent.activity import gpu_use_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import IDLE_WARNING
 from p2p.worker.gpu.devices import IDLE_BELOW
 from p2p.worker.hooks import AttemptHook
+from p2p.worker.to_leader.activity import gpu_use_of
 
 log = logging.getLogger(__name__)
 

@@ -25,8 +25,8 @@ from p2p.runner.confinement.behalf import thread_time
 from p2p.runner.linux.processes import signal_exactly
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import BadTree
-from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.instant.subject import Postponed

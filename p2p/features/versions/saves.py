@@ -20,8 +20,8 @@ from coordination.queue.commands import SavedPath
 from coordination.queue.versions.published_paths import History
 from p2p.features.versions.save_times import LEAST_REST_SECONDS, SCAN_SECONDS, Habits, Save
 from p2p.transfer.durable import delete
-from p2p.worker.agent.outputs import output_times
 from p2p.worker.folders.folder_scan import Stamp
+from p2p.worker.outputs import output_times
 from p2p.worker.snapshots import names, published, timing
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.followed import InheritedFiles

@@ -65,7 +65,7 @@ class Tenant(Protocol):
 
 
 class DeletableFolders(Protocol):
-    """The folders of finished attempts that may be deleted (`p2p.worker.agent.disk_guard`)."""
+    """The folders of finished attempts that may be deleted (`p2p.worker.disk.disk_guard`)."""
 
     def size(self) -> int: ...
     def estimate(self, other_bytes: int) -> int: ...

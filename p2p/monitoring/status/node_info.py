@@ -22,11 +22,11 @@ from p2p.raft.storage.room import FULL
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
 from p2p.system.tls import Tls
-from p2p.worker.agent.confinement_watch import ConfinementReport
 from p2p.worker.gpu.accounting import ownership
 from p2p.worker.gpu.devices import GpuRecord, GpuUsage, NodeGpuReading, free_mb, usage
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.machine import resources as machine
+from p2p.worker.to_leader.confinement_watch import ConfinementReport
 
 GPU_META_SECONDS = 30.0  # how often the gossiped free GPU memory is updated
 MAX_ALERTS_REPORTED = 999

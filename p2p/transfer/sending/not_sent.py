@@ -1,5 +1,5 @@
 """Reports what a working directory leaves behind: one line for the submitter, and the job's ``not_sent`` field, from
-which a worker explains a failure (`p2p.worker.agent.outputs.missing_files`). Blocks, for a bounded time.
+which a worker explains a failure (`p2p.worker.outputs.missing_files`). Blocks, for a bounded time.
 
 Only names and sizes of ignored files are looked at, never their content.
 """

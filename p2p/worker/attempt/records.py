@@ -62,7 +62,7 @@ class AttemptOutcome:
 
 @dataclass(slots=True)
 class QuotaVerdict:
-    """Whether a disk quota explains the attempt's failure. Only `p2p.worker.agent.quota_faults` writes it, once, while
+    """Whether a disk quota explains the attempt's failure. Only `p2p.worker.disk.quota_faults` writes it, once, while
     it holds the exit back."""
 
     is_exceeded: bool | None = None  # None unless its failure was examined
@@ -178,7 +178,7 @@ class Resumption:
 
 @dataclass(slots=True)
 class Outside:
-    """What the node has seen of the attempt's writes outside its project. `p2p.worker.agent.outputs.outside_files`
+    """What the node has seen of the attempt's writes outside its project. `p2p.worker.outputs.outside_files`
     writes it, except that `same_path` writes `stored_paths` before the process starts."""
 
     opened: dict[str, None] = field(default_factory=dict)  # paths that it had open for writing, the newest last

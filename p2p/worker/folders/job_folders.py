@@ -28,8 +28,8 @@ from p2p.transfer.durable import delete
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_layout import WORK
 
-INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
-WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.agent.inputs.window_copies`
+INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.inputs.copies`
+WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.inputs.window_copies`
 _NO_ATTEMPTS = (INPUT_COPIES, WINDOW_COPIES, folder_paths.OF_CONFINED)
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 LARGE_BYTES = 1 << 20

@@ -6,15 +6,15 @@ import asyncio
 from collections.abc import Callable
 
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.heartbeats import forget_start
-from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.credentials.job_secrets import JobSecrets
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.snapshots import project_manifest
+from p2p.worker.to_leader.heartbeats import forget_start
 from p2p.worker.workspace import image_layout
 
 NO_RECORD = "the runner has lost its record of the attempt"

@@ -20,8 +20,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from coordination.job_warnings import STEP_FAILED, JobWarning
 from coordination.queue.commands import UNSPENT, AttemptDone
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.job_files import completed
-from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.lifecycle import checks
@@ -29,6 +27,8 @@ from p2p.worker.lifecycle import finishing_steps as steps
 from p2p.worker.lifecycle.attempt_tasks import AttemptTasks
 from p2p.worker.lifecycle.checks import FinishedAttempt
 from p2p.worker.lifecycle.finishing_steps import ExitBatch, FinishingParts
+from p2p.worker.lifecycle.job_files import completed
+from p2p.worker.outputs.job_outputs import StoredFiles
 
 log = logging.getLogger(__name__)
 

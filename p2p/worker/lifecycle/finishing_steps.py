@@ -9,16 +9,16 @@ from typing import NamedTuple
 from coordination.causes import SERVICE_EXITED
 from coordination.queue.commands import UNSPENT, AttemptDone
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.attempt_notes import AttemptNotes
-from p2p.worker.agent.job_files import AttemptFiles, ran_to_end
-from p2p.worker.agent.job_secrets import mask_report_files
-from p2p.worker.agent.logs.job_logs import FinishedLogs, JobLogs, Noted
-from p2p.worker.agent.outputs.job_outputs import StoredFiles
-from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.credentials.job_secrets import mask_report_files
+from p2p.worker.disk.quota_faults import QuotaFaults
 from p2p.worker.hooks import CollectedMetrics, WorkerHooks
+from p2p.worker.lifecycle.job_files import AttemptFiles, ran_to_end
+from p2p.worker.logs.job_logs import FinishedLogs, JobLogs, Noted
+from p2p.worker.outputs.job_outputs import StoredFiles
+from p2p.worker.to_leader.attempt_notes import AttemptNotes
+from p2p.worker.to_leader.resume_reports import ResumeReports
 
 
 class FinishingParts(NamedTuple):

@@ -9,8 +9,8 @@ from coordination.wording import span
 from p2p.runner.client import AttemptReport
 from p2p.runner.leftovers import record
 from p2p.runner.leftovers.record import KilledWork
-from p2p.worker.agent.job_files import ran_to_end
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.lifecycle.job_files import ran_to_end
 from p2p.worker.reports.small_files import read_json
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import SnapshotPlaces, user_path

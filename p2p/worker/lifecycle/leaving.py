@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable
 
 from coordination.retries import STEADY
 from p2p.system.tasks import cancel_all, run_periodically
-from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.lifecycle.outbox import ResultOutbox
 from p2p.worker.lifecycle.stopping import TAKEN_AWAY, AttemptStopper
+from p2p.worker.logs.job_logs import JobLogs
 
 TERMINATED_SECONDS = 0.5  # see `excuse_terminated`
 STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node

@@ -14,17 +14,17 @@ from coordination.causes import SERVICE_EXITED
 from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.system.tasks import wait_for_event
-from p2p.worker.agent.cohorts import Cohorts
-from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.job_files import ran_to_end
-from p2p.worker.agent.logs.job_logs import JobLogs, Noted
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.lifecycle import folder_takeover
+from p2p.worker.lifecycle.cohorts import Cohorts
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import ExitBatch
+from p2p.worker.lifecycle.job_files import ran_to_end
 from p2p.worker.lifecycle.results import collect_results
+from p2p.worker.logs.job_logs import JobLogs, Noted
 
 REPORT_BATCH = 500
 

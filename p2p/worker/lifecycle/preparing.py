@@ -13,14 +13,14 @@ from contextlib import suppress
 
 from p2p.filestore.storing.store import Missing
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.inputs.work_folder import NotPrepared
-from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.hooks import CannotStart, WorkerHooks
+from p2p.worker.inputs.work_folder import NotPrepared
 from p2p.worker.lifecycle import folder_takeover
 from p2p.worker.lifecycle.attempt_tasks import AttemptTasks
+from p2p.worker.lifecycle.job_files import AttemptFiles
 
 log = logging.getLogger(__name__)
 

@@ -27,13 +27,10 @@ from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs
 from p2p.runner.client import AttemptReport
 from p2p.runner.scripts import WINDOWS_LINES
-from p2p.worker.agent.job_files import completed, ran_to_end
-from p2p.worker.agent.job_secrets import SECRET_MISSING
-from p2p.worker.agent.logs import failure_summary
-from p2p.worker.agent.outputs import denials
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.credentials.job_secrets import SECRET_MISSING
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.job_folders import note_end
 from p2p.worker.hooks import NOTHING, CollectedMetrics
@@ -41,6 +38,9 @@ from p2p.worker.inspection import python_stack
 from p2p.worker.lifecycle import verdict
 from p2p.worker.lifecycle.checks import FinishedAttempt
 from p2p.worker.lifecycle.finishing import internal_error, run_checks
+from p2p.worker.lifecycle.job_files import completed, ran_to_end
+from p2p.worker.logs import failure_summary
+from p2p.worker.outputs import denials
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 

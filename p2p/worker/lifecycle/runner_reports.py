@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Callable
 
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.capacity import CapacityReporter, ExitedAttempts
 from p2p.worker.attempt import gpu_faults
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.outbox import ResultOutbox
+from p2p.worker.to_leader.capacity import CapacityReporter, ExitedAttempts
 
 
 class RunnerReports:

@@ -16,19 +16,19 @@ from coordination.causes import GPU_FAILED
 from p2p.runner.client import RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.system import temporary
-from p2p.worker.agent.confinement_watch import ConfinementWatch
-from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import UNSENT, Phase
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import folder_paths
+from p2p.worker.gangs.gang_ports import GangPorts
 from p2p.worker.hooks import CannotStart
 from p2p.worker.launch import gang_interface, gpu_names
 from p2p.worker.launch.start_specs import StartSpecs, has_input_files, write_input_files
 from p2p.worker.lifecycle.preparing import Preparer, record
 from p2p.worker.lifecycle.stopping import STOPPED_UNSTARTED, AttemptStopper
+from p2p.worker.to_leader.confinement_watch import ConfinementWatch
 
 log = logging.getLogger(__name__)
 

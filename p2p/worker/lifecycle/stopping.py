@@ -13,11 +13,11 @@ from coordination.jobs.values import stop_signals
 from coordination.leader.term.leases import StopNotice
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.protocol import RunnerError
-from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt import gpu_faults
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import UNSENT, Phase
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.lifecycle.preparing import Preparer
 from p2p.worker.snapshots.job_snapshots import JobSnapshots

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
-from tests.unit.p2p.worker.agent.inputs.test_remote_inputs import Server, server  # noqa: F401 - a fixture
+from tests.unit.p2p.worker.inputs.test_remote_inputs import Server, server  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.campaign("variants")
 

@@ -228,7 +228,7 @@ async def take_cached(request: web.Request) -> web.Response:
 @routes.post("/trees/download", Policy(NODE, LOCAL, held=True))
 async def download(request: web.Request) -> web.Response:
     """Makes this node download a URL for a node that cannot. The body is ``[node, key, url]`` in JSON. Responds within
-    seconds, and the client polls until the response is not empty (`p2p.worker.agent.inputs.url_helpers`)."""
+    seconds, and the client polls until the response is not empty (`p2p.worker.inputs.url_helpers`)."""
     check_query(request)
     try:
         node, key, url = map(str, json.loads(await read_raw(request)))

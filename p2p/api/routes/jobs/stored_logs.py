@@ -22,7 +22,7 @@ from p2p.runner.stream import CapturedStream
 from p2p.system import temporary
 from p2p.system.ids import NodeId
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.logs.log_trees import EmptyAttempt, StoredAttempt, written_in
+from p2p.worker.logs.log_trees import EmptyAttempt, StoredAttempt, written_in
 
 T = TypeVar("T")
 

@@ -23,8 +23,8 @@ from p2p.features.components.delivery.volumes import EditionReader
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.transfer.tree import shown
-from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.job_snapshots import JobSnapshots

@@ -40,7 +40,7 @@ from p2p.api.server.operation import FRESHNESS, Json, fresh, operation, string
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.worker.agent.logs.log_trees import CURVES
+from p2p.worker.logs.log_trees import CURVES
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.progress_log import Reported
 from p2p.worker.reports.report_file import TOO_MANY, ReportFiles, SampleWindow

@@ -6,5 +6,5 @@ code that reads restored checkpoints must run before `ResumeChecks.start`.
 
 `checks` has the entry points. `restored` judges one attempt, with `roles` for the files that matter and
 `first_access` for the order of reads and writes. `advice` chooses the ``--resume-with`` that the warning suggests.
-`p2p.worker.agent.resume_reports` sends the result to the leader, which journals it.
+`p2p.worker.to_leader.resume_reports` sends the result to the leader, which journals it.
 """

@@ -22,8 +22,8 @@ from coordination.leader.voters import Voters
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.sealed_values import KeySealer, SealedValues
 from p2p.access.secret_keys import DataKeys
-from p2p.worker.agent import unsealing
 from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.credentials import unsealing
 from tests.unit.coordination.jobs.test_schedules import FIRST, HOURLY, leader  # noqa: F401 - a fixture
 
 KEY = "made-up-Key-123"

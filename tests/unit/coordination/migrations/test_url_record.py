@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from p2p.transfer.content import digest_of
-from tests.unit.p2p.worker.agent.inputs.test_shared_urls import URL, world  # noqa: F401
+from tests.unit.p2p.worker.inputs.test_shared_urls import URL, world  # noqa: F401
 
 
 async def test_copy_of_an_older_release_is_revalidated(world):  # noqa: F811

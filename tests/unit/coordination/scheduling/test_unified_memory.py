@@ -9,8 +9,8 @@ import pytest
 from coordination.leader.term.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.reasons import tally
-from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.dispatcher_client import capacity_message, capacity_of
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import ReplayedLibrary
 from tests.support.repository import ROOT

@@ -58,7 +58,7 @@ from p2p.loops.process_watch import JobView
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.raft.effects import Config
 from p2p.system.ids import DiskId, NodeId, Term, voter_id
-from p2p.worker.agent.inputs.url_helpers import Errands
+from p2p.worker.inputs.url_helpers import Errands
 from p2p.worker.inspection import python_stack
 from p2p.worker.machine.usage_history import UsageHistory
 from p2p.worker.reports.report_file import ReportFiles

@@ -12,7 +12,7 @@ import pytest
 from coordination.leader.dispatcher import Dispatcher
 from p2p.access import cluster_token, untrusted
 from p2p.access.records import RecordChange
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.dispatcher_client import DispatcherClient
 from tests.support.worker_scope import ENV, IMAGE, SECRET, URL, Subject, room
 from tests.unit.p2p.api.boxes import TOKEN, Answer, Box, Boxes, boxes
 from tests.unit.p2p.transfer.trees import kept

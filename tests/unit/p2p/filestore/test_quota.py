@@ -23,13 +23,13 @@ from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent import quota_faults
-from p2p.worker.agent.full_disk import FullDisk
-from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.disk import quota_faults
+from p2p.worker.disk.full_disk import FullDisk
+from p2p.worker.disk.quota_faults import QuotaFaults
 from p2p.worker.folders.job_folders import JobFolders
 from tests.support.patience import HUNG
 from tests.support.volumes import hidden_quota

@@ -21,15 +21,15 @@ from coordination.scheduling.fit import Offer
 from p2p.loops import gpu_watch
 from p2p.loops.gpu_watch import GpuWatchLoop
 from p2p.runner.protocol import ActivitySample, AttemptReport
-from p2p.worker.agent import activity
-from p2p.worker.agent.activity import activity_of, gpu_use_of
-from p2p.worker.agent.heartbeats import _warning_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Fault, GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.lifecycle.results import result_of
+from p2p.worker.to_leader import activity
+from p2p.worker.to_leader.activity import activity_of, gpu_use_of
+from p2p.worker.to_leader.heartbeats import _warning_of
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import pull_loop
 

@@ -10,14 +10,14 @@ from coordination.leader.term.leases import StopNotice
 from coordination.retries import RetryPolicy
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
-from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import EDGES
 from p2p.worker.hooks import CannotStart
+from p2p.worker.outputs.job_outputs import StoredFiles
 from tests.support.patience import HUNG
 from tests.support.seeds import seeds
 from tests.unit.p2p.loops.test_worker_pull import FakeRunner, NoSnapshots, Worker
-from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
+from tests.unit.p2p.worker.parts import new_finisher, new_job_files
 
 
 async def delay(dice):

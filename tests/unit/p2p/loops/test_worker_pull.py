@@ -28,12 +28,11 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
 from p2p.runner.protocol import VERSION
 from p2p.system.tasks import cancel_all
-from p2p.worker.agent import folder_pruning
-from p2p.worker.agent.activity import changed_progress
-from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import Key
+from p2p.worker.credentials.job_secrets import JobSecrets
+from p2p.worker.disk import folder_pruning
 from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.hooks import AttemptHook, WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
@@ -41,8 +40,9 @@ from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.lifecycle import starting
 from p2p.worker.lifecycle.results import result_of
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
+from p2p.worker.to_leader.activity import changed_progress
 from tests.support.patience import HUNG
-from tests.unit.p2p.worker.agent.parts import new_job_files
+from tests.unit.p2p.worker.parts import new_job_files
 
 
 class FakeRunner:

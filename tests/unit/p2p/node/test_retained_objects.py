@@ -17,7 +17,7 @@ from p2p.features.on_node import FEATURES
 from p2p.loops import queue_maintenance
 from p2p.node import Node
 from p2p.raft.journal import log
-from p2p.worker.agent import folder_pruning
+from p2p.worker.disk import folder_pruning
 from tests.support.nodes import overdue
 
 JOBS, KEPT = 40, 4

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.worker.agent.attempt_notes import FirstWork
 from p2p.worker.reports.pace import ReportRate
+from p2p.worker.to_leader.attempt_notes import FirstWork
 
 
 @pytest.mark.parametrize(

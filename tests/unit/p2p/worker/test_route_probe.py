@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from coordination.leader.term.route_checks import ProbeListener, RouteProbe
-from p2p.worker.agent import gang_ports, route_checks
+from p2p.worker.gangs import gang_ports, route_checks
 from tests.support.patience import HUNG
 
 

@@ -15,7 +15,7 @@ from coordination.leader.untrusted.capacity import checked
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import GpuOffer
-from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
+from p2p.worker.dispatcher_client import capacity_message, capacity_of
 from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0
 from tests.unit.coordination.leader.placing.test_rounds import Workers

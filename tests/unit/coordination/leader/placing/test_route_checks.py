@@ -14,8 +14,8 @@ from coordination.leader.term import route_checks
 from coordination.leader.term.rounds import WorkerCapacity
 from coordination.leader.term.route_checks import ProbeListener, ProbeResult
 from coordination.scheduling.gangs import PATIENCE_MS
-from p2p.worker.agent.heartbeats import _warning_of
 from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.to_leader.heartbeats import _warning_of
 from tests.support.patience import HUNG
 from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading

@@ -11,8 +11,8 @@ from coordination.leader.term.rounds import WorkerCapacity, for_worker
 from coordination.queue import commands as c
 from coordination.repetitions import HUB_CACHE, LOG_FILES, PAUSE, REPETITIONS
 from coordination.scheduling.fit import Offer
-from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.dispatcher_client import capacity_message, capacity_of
 from tests.unit.coordination.leader.retrying.test_fallback import Training
 from tests.unit.coordination.leader.retrying.test_rulings import RESUMING_RUN, RUN
 from tests.unit.coordination.leader.test_new_leader import leading

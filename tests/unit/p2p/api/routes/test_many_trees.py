@@ -12,8 +12,8 @@ from p2p.filestore import many_trees
 from p2p.filestore.copying import bundles
 from p2p.filestore.fetching import fetches
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.inputs.window_copies import InputWindow
-from p2p.worker.agent.inputs.windows import Windows
+from p2p.worker.inputs.window_copies import InputWindow
+from p2p.worker.inputs.windows import Windows
 from tests.unit.p2p.api.routes.test_copy_requests import pair  # noqa: F401 - a fixture
 
 

@@ -15,7 +15,7 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.untrusted.calls import NOT_DEPOSITED
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
-from p2p.worker.agent import dispatcher_client
+from p2p.worker import dispatcher_client
 from tests.support import worker_scope as scope
 from tests.support.route_policies import harmless_request
 from tests.support.worker_scope import ATTEMPT, CALLS, CLOSED, NODE, Subject, offer, room, tree

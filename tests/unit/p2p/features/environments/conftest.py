@@ -19,7 +19,7 @@ from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine import job_environment
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
-from tests.unit.p2p.worker.agent.parts import work_folders
+from tests.unit.p2p.worker.parts import work_folders
 
 GPUS = (
     GpuOffer(uuid="a100", model="A100", compute_capability="8.0"),

@@ -12,8 +12,8 @@ import pytest
 
 from config.settings import WorkerSettings
 from p2p.features.environments import installation
-from p2p.worker.agent.inputs import copies
 from p2p.worker.folders import overlays
+from p2p.worker.inputs import copies
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack
 from tests.unit.p2p.features.environments.test_environments import PROJECT, REQUIREMENTS, index  # noqa: F401

@@ -11,8 +11,8 @@ from p2p.features.environments import host, installers, uv_run
 from p2p.features.environments.host import Python
 from p2p.features.environments.worker import SetupFailed
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.inputs import copies
 from p2p.worker.folders import overlays
+from p2p.worker.inputs import copies
 from p2p.worker.lifecycle.results import result_of
 from tests.support.platforms.programs import from_conda, needs
 from tests.support.servers.package_index import Index, make_source_package, make_wheel

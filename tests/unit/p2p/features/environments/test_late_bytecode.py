@@ -13,8 +13,8 @@ import pytest
 
 from p2p.features.environments import capture, installation, late_bytecode, modules, runs
 from p2p.features.environments.build import Build
-from p2p.worker.agent.inputs import copies
 from p2p.worker.folders import overlays
+from p2p.worker.inputs import copies
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 from tests.support.servers.package_index import make_wheel

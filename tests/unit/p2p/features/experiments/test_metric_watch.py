@@ -23,13 +23,13 @@ from p2p.features.experiments.metrics import matching, patterns, source, tensorb
 from p2p.runner.client import AttemptReport
 from p2p.runner.masking import Mask
 from p2p.runner.stream import CapturedStream, StreamCut
-from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
+from p2p.worker.outputs import changes
 from p2p.worker.reports import progress_log
 from tests.support.warning_texts import text_of
 

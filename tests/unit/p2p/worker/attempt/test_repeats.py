@@ -10,11 +10,11 @@ import pytest
 from coordination.repetitions import PAUSE_SECONDS
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.capacity import CapacityReporter
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.lifecycle.results import result_of
+from p2p.worker.to_leader.capacity import CapacityReporter
 
 HOUR = 3600
 

@@ -13,8 +13,8 @@ from p2p.features.environments import earlier_bytecode
 from p2p.runner.confinement import behalf, landlock
 from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach
-from p2p.worker.agent.inputs import copies, hub_view
 from p2p.worker.folders import job_moves
+from p2p.worker.inputs import copies, hub_view
 from p2p.worker.snapshots.restore import ASIDE
 from p2p.worker.snapshots.restoring import snapshot_restore
 from tests.unit.p2p.worker.behalf.host import TOKEN

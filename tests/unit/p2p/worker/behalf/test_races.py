@@ -16,15 +16,15 @@ from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.filestore.storing.store import Store
 from p2p.runner.confinement import behalf
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent import reach_checks
-from p2p.worker.agent.inputs import copies
-from p2p.worker.agent.outputs import undeclared
-from p2p.worker.agent.outputs.changes import ChangedPath
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.folders.job_folders import JobFolders
 from p2p.worker.folders.overlays import OverlayMount
 from p2p.worker.hooks import Denied
+from p2p.worker.inputs import copies
+from p2p.worker.lifecycle import reach_checks
+from p2p.worker.outputs import undeclared
+from p2p.worker.outputs.changes import ChangedPath
 from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore

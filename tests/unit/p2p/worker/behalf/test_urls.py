@@ -6,10 +6,10 @@ import pytest
 
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.inputs import url_access, url_scope
-from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.hooks import Denied
-from tests.unit.p2p.worker.agent.inputs.test_remote_inputs import files, server  # noqa: F401 - fixtures
+from p2p.worker.inputs import url_access, url_scope
+from p2p.worker.inputs.remote import RemoteInputs
+from tests.unit.p2p.worker.inputs.test_remote_inputs import files, server  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.runner.confinement import landlock
-from p2p.worker.agent.inputs.copies import InputCopies
-from p2p.worker.agent.inputs.input_times import TimesReader
-from p2p.worker.agent.inputs.window_copies import InputWindow, WindowCopies
-from p2p.worker.agent.inputs.windows import Windows
+from p2p.worker.inputs.copies import InputCopies
+from p2p.worker.inputs.input_times import TimesReader
+from p2p.worker.inputs.window_copies import InputWindow, WindowCopies
+from p2p.worker.inputs.windows import Windows
 from tests.unit.p2p.worker.behalf.test_races import stored
 
 
@@ -21,7 +21,7 @@ def test_window_passes_only_to_the_next_job_of_its_user(confining, monkeypatch, 
     if abi is not None:
         monkeypatch.setattr(landlock, "version", lambda: abi)
     monkeypatch.setattr(InputCopies, "_detects_writes", True)
-    monkeypatch.setattr("p2p.worker.agent.inputs.copies.FREE_SHARE", 0)
+    monkeypatch.setattr("p2p.worker.inputs.copies.FREE_SHARE", 0)
     (store, tree), inodes = stored(confining, {"sub/a": b"1"}), []
     earlier = WindowCopies(SimpleNamespace(folder=confining.jobs, jobs={}), store.has)
     windows = Windows(SimpleNamespace(store=store), InputCopies(store, confining.jobs, set), earlier)

@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from p2p.worker.agent import confinement_watch
-from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.confinement import paths
 from p2p.worker.gpu import probe
+from p2p.worker.to_leader import confinement_watch
+from p2p.worker.to_leader.confinement_watch import ConfinementWatch
 from tests.support.platforms.fake_cuda import FakeCuda
 
 GPU = "GPU-00000000-0000-0000-0000-000000000001"

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from p2p.worker.agent.outputs import denials
-from p2p.worker.agent.outputs.changes import strays
-from p2p.worker.agent.outputs.outside_search import Search
 from p2p.worker.confinement import gaps, homes, layout, paths
 from p2p.worker.launch import confined_launches
+from p2p.worker.outputs import denials
+from p2p.worker.outputs.changes import strays
+from p2p.worker.outputs.outside_search import Search
 from tests.support.platforms.programs import lack
 from tests.unit.p2p.worker.confinement.test_like_unconfined import confined, outcomes
 

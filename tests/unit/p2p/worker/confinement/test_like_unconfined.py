@@ -16,11 +16,11 @@ import pytest
 
 from p2p.runner.confinement import hiding, kernel, landlock
 from p2p.system.job_user import JobUser
-from p2p.worker.agent.outputs import denials
 from p2p.worker.confinement import layout, paths
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch import confined_launches
 from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.outputs import denials
 from tests.support.platforms import kernels
 from tests.support.platforms.programs import lack, needs
 

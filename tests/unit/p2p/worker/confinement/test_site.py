@@ -15,11 +15,11 @@ from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
 from p2p.cli.doctor.facts import ConfinementFacts
 from p2p.monitoring.alerting.detectors.odd_nodes import open_hosts
-from p2p.worker.agent.confinement_watch import ConfinementWatch
-from p2p.worker.agent.outputs import denials
 from p2p.worker.confinement import gaps, homes
 from p2p.worker.confinement.host import ConfinementSupport
 from p2p.worker.lifecycle.starting import AttemptStarter
+from p2p.worker.outputs import denials
+from p2p.worker.to_leader.confinement_watch import ConfinementWatch
 
 
 def test_shared_path_never_opens_the_nodes_data_home_or_code(new_worker, monkeypatch):

@@ -13,8 +13,8 @@ from coordination.scheduling.fit import Offer
 from coordination.space import node_plan
 from coordination.space.amounts import Disk, Space
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.disk_guard import FinishedFolders
 from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.disk.disk_guard import FinishedFolders
 from p2p.worker.folders import job_folders
 from p2p.worker.folders.job_folders import JobFolders, note_end
 from p2p.worker.lifecycle.results import result_of

@@ -8,9 +8,9 @@ import shutil
 import pytest
 
 from p2p.transfer.project_manifest import ProjectManifest
-from p2p.worker.agent.outputs.outside_files import OutsideFiles
-from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.folders import overlays
+from p2p.worker.outputs.outside_files import OutsideFiles
+from p2p.worker.outputs.undeclared import UndeclaredFiles
 from p2p.worker.snapshots import uploaded_project
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import same_path

@@ -23,8 +23,8 @@ from p2p.runner.confinement import landlock
 from p2p.runner.linux.processes import read_stat
 from p2p.system.reach import Reach
 from p2p.transfer.tree import BadTree, Entry
-from p2p.worker.agent.outputs import changes
 from p2p.worker.folders import job_moves
+from p2p.worker.outputs import changes
 from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import contents_of
 from p2p.worker.snapshots.storing.files import SnapshotContents, StagingFolder

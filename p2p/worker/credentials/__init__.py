@@ -1,0 +1,1 @@
+"""Gives an attempt its secrets and sealed credentials, and keeps them out of what it reports."""

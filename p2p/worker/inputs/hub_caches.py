@@ -1,0 +1,127 @@
+"""The Hugging Face caches of jobs that have an image or ``hf://`` inputs. Other jobs get nothing from the node.
+
+Inputs set HF_HUB_CACHE, which hides an HF_HOME that the program sets. If every input has a path, the program may not
+need that variable. After a cache miss, `coordination.leader.retrying.retry_decision` repeats such a job without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+from config.urls import default_path
+from coordination import job_warnings
+from coordination.job_warnings import JobWarning
+from p2p.filestore.freeing.package_caches import Deletable
+from p2p.runner.containers import hub_home
+from p2p.system.tasks import run_periodically
+from p2p.transfer.content import digest_of
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.confinement import homes
+from p2p.worker.folders.folder_layout import HUB_VIEW
+from p2p.worker.hooks import AttemptHook
+from p2p.worker.inputs import hub_view
+from p2p.worker.machine import job_environment
+
+log = logging.getLogger(__name__)
+
+FOLDER = "hf-cache"  # in the storage folder
+CHECK_SECONDS = 1.0
+# Errors of huggingface_hub and transformers. Both use a cached file if the hub denies access.
+_CACHE_MISS = re.compile(
+    r"(LocalEntryNotFound|GatedRepo|RepositoryNotFound)Error|OfflineModeIsEnabled|find (it|them) in the cached files"
+    r"|Can't load (tokenizer|image processor|feature extractor) for"
+)
+
+
+def cache_of_user(storage: Path, job: LocalJob) -> Path:
+    """For jobs in images. No job can replace the directory above it with a link, so that one is safe to mount."""
+    owner = job.spec.user, job.spec.confined, job.user and job.user.uid
+    return storage / FOLDER / digest_of(ascii(owner).encode()).hex()[:32] / homes.CACHE
+
+
+class HubCaches(AttemptHook):
+    """`jobs` returns the attempts on this node, on any thread. The synchronous methods block, except `watch`."""
+
+    def __init__(self, storage: Path, jobs: Callable[[], Collection[LocalJob]]) -> None:
+        self._top, self._jobs, self._with_view = storage, jobs, list[LocalJob]()
+
+    async def prepare(self, job: LocalJob) -> None:
+        if job.spec.image:
+            await asyncio.to_thread(self._make_folder, job)
+
+    def _make_folder(self, job: LocalJob) -> None:
+        (folder := cache_of_user(self._top, job).parent).mkdir(mode=0o700, parents=True, exist_ok=True)
+        if job.user is not None:
+            folder.parent.chmod(0o711)
+            job.user.make_folder(folder)
+
+    def show(self, job: LocalJob, inputs: list[hub_view.Placed]) -> list[JobWarning]:
+        """Adds inputs to the job's cache, or returns a warning that says why not. Raises OSError."""
+        if own := sorted(job.spec.env.keys() & {*hub_home.CHOOSING, "HOME"}):
+            return [job_warnings.INPUTS(f"hf:// inputs are not in its cache, because the job sets {own[0]}")]
+        if job.spec.own_hub_cache:
+            text = "it was run again without their HF_HUB_CACHE, because it did not find a file there"
+            return [job_warnings.INPUTS(f"{text} ({_advice(job)})")]
+        view = self._on_view(job, hub_view.build, inputs)
+        # With shared blobs, the library would link one repository to a folder that only this view has.
+        job.launch.variables |= {hub_home.VARIABLE: str(view), "HF_HUB_DISABLE_SHARED_BLOBS": "1"}
+        job.launch.variables |= {} if job.spec.image else hub_home.variables(view, _inherited(job))
+        return []
+
+    def _on_view(self, job: LocalJob, work: Callable[..., None], *more: object) -> Path:
+        """Calls `work` with the job's view, which it returns, and with the cache that the job would use without one."""
+        view, of_user = job.folder / HUB_VIEW / "hub", cache_of_user(self._top, job)
+        usual = of_user if job.spec.image else hub_home.locate(_inherited(job), job.cwd)
+        job.act(work, view, usual, *more, writes=of_user.parent if job.spec.image else None)
+        return view
+
+    def watch(self, job: LocalJob) -> None:
+        if any(job_input.get("url", "").startswith("hf://") for job_input in job.spec.inputs.values()):
+            self._with_view.append(job)
+
+    async def run(self) -> None:
+        """Moves the downloads of finished jobs from their views into their caches. No start waits for that."""
+
+        async def keep_downloads() -> None:
+            for job in [job for job in self._with_view if job.ended]:
+                self._with_view.remove(job)
+                try:
+                    await asyncio.to_thread(self._on_view, job, hub_view.keep)
+                except (OSError, RuntimeError) as error:  # the latter for a loop of links, or very deep directories
+                    log.warning("the Hugging Face downloads of job %s are not kept: %s", job.id, error)
+
+        await run_periodically(keep_downloads, CHECK_SECONDS, wait_first=True)
+
+    def measure(self) -> list[Deletable]:
+        return homes.caches(self._top / FOLDER, lambda: [str(cache_of_user(self._top, j).parent) for j in self._jobs()])
+
+
+def may_hide_own_cache(job: LocalJob) -> bool:
+    """Whether the attempt got HF_HUB_CACHE, although the job has chosen a path for each input. Blocks."""
+    inputs = job.spec.inputs
+    if not inputs or job.spec.own_hub_cache:
+        return False
+    has_paths = all(path != default_path(source.get("url", "")) for path, source in inputs.items())
+    return has_paths and os.path.lexists(job.folder / HUB_VIEW)
+
+
+def explain(job: LocalJob, output: str) -> list[job_warnings.JobWarning]:
+    """The warning for a failed attempt whose `output` shows a cache miss."""
+    if not _CACHE_MISS.search(output):
+        return []
+    return [job_warnings.HUB_CACHE_MISS(f"they set HF_HUB_CACHE, which overrides HF_HOME ({_advice(job)})")]
+
+
+def _advice(job: LocalJob) -> str:
+    return f"if the program sets HF_HOME, pass it with {job.spec.spelling.option('--env')} too"
+
+
+def _inherited(job: LocalJob) -> dict[str, str]:
+    names = () if job.spec.confined else (*hub_home.NAMING, "HF_HOME", *["XDG_CACHE_HOME"] * (job.user is None))
+    env = {name: os.path.expandvars(os.environ[name]) for name in names if name in os.environ}
+    return env | {"HOME": job.home or job_environment.home()}
