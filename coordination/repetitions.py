@@ -1,7 +1,7 @@
 """Failures that the node may have caused, after which an attempt is repeated once without that cause. Pure.
 
-A worker reports its suspicion as a warning. The leader decides (`coordination.leader.retrying.retry_decision`), and the job's
-history then has the cause, from which each claim takes the fields that it overrides.
+A worker reports its suspicion as a warning. The leader decides (`coordination.leader.retrying.retry_decision`), and the
+job's history then has the cause, from which each claim takes the fields that it overrides.
 """
 
 from __future__ import annotations

@@ -131,7 +131,7 @@ class Populator:
 
     async def apply_keep(self) -> None:
         """For a populator that is switched off, because schedules still submit jobs. Populating includes this."""
-        await self._dispatcher.keeper.run()
+        await self._dispatcher.trimmer.run()
 
     async def populate_by_itself(self) -> int:
         """The periodic form of `populate`. `health` reports the kinds that it cannot submit."""
@@ -171,7 +171,7 @@ class Populator:
     async def _populate(self, *, force: bool, by_hand: bool) -> int:
         term = self._dispatcher.terms_begun
         if self.leads:
-            await self._dispatcher.keeper.run(at_once=by_hand)
+            await self._dispatcher.trimmer.run(at_once=by_hand)
         kinds = self._dispatcher.kinds  # before the declaration, so that no job precedes that of its definition
         if self.leads:
             await self._dispatcher.declare_work()
@@ -257,7 +257,7 @@ class Populator:
         changes = (self._changed_ms, applied.at_ms if applied else 0)
         changed_ms = max((at_ms for at_ms in changes if at_ms <= now), default=0)  # the clock may have gone back
         exits, room = ExitingServices.of(dispatcher), dispatcher.rounds.room.reasons
-        standing = SubmissionState(dispatcher.kinds, now, changed_ms, dispatcher.keeper.held, exits, room)
+        standing = SubmissionState(dispatcher.kinds, now, changed_ms, dispatcher.trimmer.held, exits, room)
         counts = await dispatcher.ask(standing.read)
         return {
             kind: replace(found, since_added=self._since_added(kind, found.since_added))
@@ -392,9 +392,9 @@ class Populator:
         kinds = self._dispatcher.kinds.by_name
         populated = {name for name in self._troubles if self.enabled and name in kinds and kinds[name].populate}
         problems = [f"kind {name}: {trouble}" for name in sorted(populated) for trouble in self._troubles[name]]
-        others = (held for held in self._dispatcher.keeper.held if held.kind not in populated)
+        others = (held for held in self._dispatcher.trimmer.held if held.kind not in populated)
         problems += [f"kind {held.kind}: waits, because {held.why}" for held in others]
-        return [*filter(None, [self._dispatcher.keeper.problem]), *problems]
+        return [*filter(None, [self._dispatcher.trimmer.problem]), *problems]
 
     def warnings_about(self, kinds: Kinds) -> list[str]:
         """What would keep it from doing as a new definition says."""

@@ -25,6 +25,6 @@ Some messages have no code and are still searched, so search the source for thei
   of pools. A worker also looks for ``work.shared_paths`` in an attempt's error, so as not to repeat that advice.
 - A few refusals reach another process as text, with a status that other refusals share. The CLI looks for "there is no
   job" and "is an array" to choose a hint, and `coordination.leader.files.lost.reports_loss` recognizes lost files.
-  Snapshots recognize a full disk by `p2p.filestore.freeing.keeper.NO_ROOM`.
+  Snapshots recognize a full disk by `p2p.filestore.freeing.cleaner.NO_ROOM`.
 - The CLI omits a pool's limit below its table if the message is only "is limited to N nodes", which the table shows.
 """

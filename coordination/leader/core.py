@@ -94,7 +94,7 @@ class LeaderCore:
     voters: Callable[[], Voters] = lambda: UPGRADED
     is_confirmed: Callable[[], bool] = lambda: True  # whether a majority has followed this leader lately
     members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
-    doubted: Callable[[], Collection[str]] = lambda: ()  # the members that have not responded to gossip's probes
+    unresponsive: Callable[[], Collection[str]] = lambda: ()  # the members that have not responded to gossip's probes
     remoteness: Callable[[str], int] = lambda node: 0  # how far or slow a node is; breaks ties in placement
     address_of: Callable[[str], str] = lambda node: node  # where a node's processes can be reached
     pool_nodes: Callable[[], Mapping[str, float]] = dict  # each with the seconds since it has gone, or 0

@@ -40,7 +40,7 @@ from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.submitting.watched_work import WatchedWork
 from coordination.leader.term.leases import Lease, LeaseTable
 from coordination.leader.versions.live_files import LiveFiles
-from coordination.leader.versions.trimming import SeriesKeeper
+from coordination.leader.versions.trimming import VersionTrimmer
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
 
@@ -74,7 +74,7 @@ class Dispatcher(LeaderCore):
         self.file_queries = FileQueries(self, self.maintenance, lambda: self.following.roots())  # noqa: PLW0108
         self.operator = OperatorCommands(self, self.maintenance, self.waiting)
         self.retention = Retention(self)
-        self.live_files = LiveFiles(self, lambda: self.keeper)
+        self.live_files = LiveFiles(self, lambda: self.trimmer)
         self._unsubscribe: Callable[[], None] = lambda: None
         self.terms_begun = 0
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -87,7 +87,7 @@ class Dispatcher(LeaderCore):
         self.files = FileHolders(self.hooks.missing_files_changed)
         self.waiting.components = Admission(self)
         self.following = Following(self)
-        self.keeper = SeriesKeeper(self, self.definitions, self.submitter.validator)
+        self.trimmer = VersionTrimmer(self, self.definitions, self.submitter.validator)
         self.watched_work = WatchedWork(self)
         self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)

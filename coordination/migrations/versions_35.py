@@ -103,10 +103,10 @@ def publish(
     except Withheld as withheld:
         return making.as_withheld(run, seq, spec, item, name, withheld)
     making.note_outcome(run, seq, spec, made["version"], was_stale=False)
-    if has_lineage and (doubt := stale_starts.doubt(run, job, newest.version)):
+    if has_lineage and (caveat := stale_starts.caveat(run, job, newest.version)):
         what = "was published, although" if made["created"] else "has the same content as its outputs, but"
         return making.warned(
-            item, job_warnings.STALE_PUBLICATION(f"{name}@{made['version']} {what} {doubt}", name=name)
+            item, job_warnings.STALE_PUBLICATION(f"{name}@{made['version']} {what} {caveat}", name=name)
         )
     return item
 

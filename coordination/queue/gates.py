@@ -2,8 +2,8 @@
 
 The spec of such a job or array lists the ids of its sources under ``awaits``. Besides its dependencies, it waits for
 `UNBOUND` in the table ``deps``. It also has a row there for each source, which protects that source from retention. All
-of these rows go when the job is bound (`commands.Bind`) or cancelled. `coordination.leader.sources.awaited_files` is the other
-half.
+of these rows go when the job is bound (`commands.Bind`) or cancelled. `coordination.leader.sources.awaited_files` is
+the other half.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The pending jobs as placement sees them: lanes, the first jobs of each, and which lanes have changed.
 
 Each lane's text (`coordination.jobs.lane`) is stored once under a number, its *shape*, so the cost of a round depends
-on the number of shapes and not of jobs. `QueueState` maintains the counts, and `coordination.leader.term.rounds` reads them.
+on the number of shapes and not of jobs. `QueueState` maintains the counts, and `coordination.leader.term.rounds` reads
+them.
 """
 
 from __future__ import annotations

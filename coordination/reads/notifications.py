@@ -63,12 +63,12 @@ def _why(facts: dict[str, Any]) -> str:
 def _choices(facts: dict[str, Any]) -> list[str]:
     """The best members that a pipeline's step took, and the warnings about them."""
     sources = facts.get("from", {}).items()
-    doubts = [
+    caveats = [
         f"warning: {path!r} {source['warning']}"
         for path, source in sources
         if "member" in source and "warning" in source
     ]
-    return [masked_text(line)[:MAX_REASON_CHARS] for line in (*outcome.choices(as_record(facts)), *doubts)]
+    return [masked_text(line)[:MAX_REASON_CHARS] for line in (*outcome.choices(as_record(facts)), *caveats)]
 
 
 def next_step(notification: Notification) -> str:

@@ -87,7 +87,7 @@ from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.streaks import StreakReads
 from coordination.reads.timeline.stored import TimelineReads
-from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
+from coordination.reads.tries import AttemptRun, Transition, TriedJob, WorkIdentity
 
 MAX_PAGE = 1_000
 PAGE_BYTES = 2 << 20  # of specs and results per page, because serializing a page blocks other responses
@@ -451,8 +451,8 @@ class QueueReader:
         if image := record["image"]:
             warnings += [*self.images.warnings(id, image), *self.images.member_warnings(*members)]
         if record["stop_early"]:
-            doubts = rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])
-            warnings += map(job_warnings.EARLY_STOPPING, doubts)
+            caveats = rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])
+            warnings += map(job_warnings.EARLY_STOPPING, caveats)
         left, texts = self.files.left_between(*members), job_warnings.messages(warnings)
         whole: ArrayRecord = {**record, "left": left, "warnings": texts, "warning_details": warnings}
         if deleted := self.files.deletion(members[0]):
@@ -757,7 +757,7 @@ class QueueReader:
             row = self._one("tried", (job_id,))
             if row is not None:
                 seq, id, kind, created_ms, spec, error, requires = row
-                steps = tuple(HistoryStep(*step[1:]) for step in self._all("job_history", (seq,)))
+                steps = tuple(Transition(*step[1:]) for step in self._all("job_history", (seq,)))
                 found.append(TriedJob(id, WorkIdentity.of(id, kind, spec), created_ms, error, requires, steps))
         return found
 

@@ -29,7 +29,7 @@ class WorkIdentity(NamedTuple):
         return cls(kind, sources, json.dumps([spec.get("command"), variables, spec.get("stdin")]))
 
 
-class HistoryStep(NamedTuple):
+class Transition(NamedTuple):
     """One line of a job's history."""
 
     at_ms: int
@@ -47,7 +47,7 @@ class TriedJob(NamedTuple):
     created_ms: int
     error: str
     requires: str  # JSON, as its author wrote it
-    steps: tuple[HistoryStep, ...] = ()
+    steps: tuple[Transition, ...] = ()
 
     @property
     def array(self) -> str:

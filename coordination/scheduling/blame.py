@@ -28,7 +28,7 @@ from typing import NamedTuple
 
 from coordination.causes import OWN_ERROR, RETRY
 from coordination.reads.error_groups import error_key, without_numbers
-from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
+from coordination.reads.tries import AttemptRun, Transition, TriedJob, WorkIdentity
 from coordination.scheduling.failing_nodes import JOBS
 from coordination.scheduling.fit import Need, need_of
 
@@ -170,11 +170,11 @@ def _words(command: str) -> frozenset[tuple[int, str]]:
     return frozenset(enumerate([*_WORD.findall(command), ""]))
 
 
-def _faults_on(node: str, job: TriedJob) -> list[HistoryStep]:
+def _faults_on(node: str, job: TriedJob) -> list[Transition]:
     return [step for step in job.steps if step.worker == node and _is_fault(step)]
 
 
-def _claimed_ms(job: TriedJob, end: HistoryStep) -> int:
+def _claimed_ms(job: TriedJob, end: Transition) -> int:
     """When the attempt with this last step was claimed."""
     return next(step.at_ms for step in job.steps if step.attempt == end.attempt)
 
@@ -199,12 +199,12 @@ def _failed_elsewhere(node: str, job: TriedJob) -> bool:
     return any(step.worker not in (node, None) and _is_fault(step) for step in job.steps)
 
 
-def _is_fault(step: HistoryStep) -> bool:
+def _is_fault(step: Transition) -> bool:
     failed = step.state == "failed" or (step.reason or "").startswith(RETRY)
     return failed and _cause(step).startswith(FAULTS)
 
 
-def _cause(step: HistoryStep) -> str:
+def _cause(step: Transition) -> str:
     return (step.reason or "").removeprefix(RETRY)
 
 

@@ -25,7 +25,7 @@ CACHE_SHORT_SHARE, CACHE_SHORT_BYTES = 0.1, 5 << 30  # caches give way while les
 MOST_CACHE_ENTRIES = 10_000
 
 
-class DeletionStep(Enum):
+class DeletionStage(Enum):
     SUPERSEDED_SNAPSHOTS = auto()
     INTERRUPTED_TRANSFERS = auto()
     FINISHED_FOLDERS = auto()
@@ -34,7 +34,7 @@ class DeletionStep(Enum):
 
 
 # Folders are deleted only if that is enough (`lack_for_folders`), which it may be after the other steps.
-STEPS = (*DeletionStep, DeletionStep.FINISHED_FOLDERS)
+STEPS = (*DeletionStage, DeletionStage.FINISHED_FOLDERS)
 
 
 class Used(Protocol):

@@ -22,8 +22,8 @@ from p2p.api.routes import (
     fleet_history,
     gpu_times,
     gpus,
-    history,
     node,
+    node_usage,
     package_settings,
     peer,
     summary,
@@ -192,7 +192,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 
 def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
     parts = (
-        node, history, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
+        node, node_usage, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
         directory, files, version_changes, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, drift, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,

@@ -56,7 +56,7 @@ class RollingFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class RestartStep:
+class RestartAction:
     """Restart `node`. With `hand_over`, another node must become leader first; then decide again."""
 
     node: str
@@ -71,7 +71,9 @@ class Refusal:
     hint: str
 
 
-def next_step(facts: RollingFacts, todo: frozenset[str], *, accept_pause: bool = False) -> RestartStep | Refusal | None:
+def next_step(
+    facts: RollingFacts, todo: frozenset[str], *, accept_pause: bool = False
+) -> RestartAction | Refusal | None:
     """Returns None once `todo` is empty."""
     if not todo:
         return None
@@ -80,12 +82,12 @@ def next_step(facts: RollingFacts, todo: frozenset[str], *, accept_pause: bool =
     slow = ((todo - facts.serving) & facts.voters) - facts.stopped - {facts.leader}
     not_needed = (todo - facts.serving - slow - {facts.leader}) or todo - facts.voters
     if not_needed:
-        return RestartStep(min(not_needed))
+        return RestartAction(min(not_needed))
     node = min(slow or todo - {facts.leader}, default=facts.leader)
     left = (facts.serving & facts.voters) - {node}
     if len(left) < majority(len(facts.voters)) and not (accept_pause and len(facts.voters) <= SMALL):
         return _refused(facts, node)
-    return RestartStep(node, hand_over=node == facts.leader and bool(left))
+    return RestartAction(node, hand_over=node == facts.leader and bool(left))
 
 
 def _refused(facts: RollingFacts, node: str) -> Refusal:
@@ -202,10 +204,10 @@ class Roll:
             todo -= {step.node}
             self.done.append(host.name)
 
-    async def _next_step(self, todo: frozenset[str]) -> RestartStep | Refusal | None:
+    async def _next_step(self, todo: frozenset[str]) -> RestartAction | Refusal | None:
         """Retries for a while if a lagging voter blocks the restart."""
 
-        def decided(facts: RollingFacts) -> RestartStep | Refusal | None:
+        def decided(facts: RollingFacts) -> RestartAction | Refusal | None:
             return next_step(facts, todo, accept_pause=self.accept_pause)
 
         def settled(facts: RollingFacts) -> bool:

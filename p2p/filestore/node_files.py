@@ -147,7 +147,7 @@ class NodeFiles:
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
         self._known: dict[str, _Known] = {}  # recently requested trees
-        self.unreported_space: StoreSpace | None = None  # measured by the keeper, for the leader
+        self.unreported_space: StoreSpace | None = None  # measured by the cleaner, for the leader
         self.cache_reports = CacheReports(store, leader, node)
         self.archive = archive
         self.reports = ReportSchedule(store)
@@ -194,15 +194,15 @@ class NodeFiles:
         self.space.on_cached()
 
     def make_room(self, size: int) -> None:
-        """See `SpaceKeeper.make_room`. Blocks. Raises OSError."""
-        self.space.keeper.make_room(size)
+        """See `StoreCleaner.make_room`. Blocks. Raises OSError."""
+        self.space.cleaner.make_room(size)
 
     async def free_bytes(self) -> int | None:
         """How many more bytes of files this node offers to take; None if that is not known."""
 
         def measure() -> int:
             self.store.check_folders()  # this runs every few seconds, and nothing can be stored without them
-            return self.space.keeper.offered_bytes()
+            return self.space.cleaner.offered_bytes()
 
         return await self.run(measure)
 
@@ -500,7 +500,7 @@ class NodeFiles:
         """Stores the trees that another node has pushed: ``{"has", "free_bytes"}``. Raises Refused (503)."""
 
         def store() -> tuple[bundles.Unpacked, int | None]:
-            return bundles.unpack(self.store, bundle, None, self.make_room), self.space.keeper.offered_bytes()
+            return bundles.unpack(self.store, bundle, None, self.make_room), self.space.cleaner.offered_bytes()
 
         wait_seconds = self._pace.charge(len(bundle), POLL_SECONDS)
         if wait_seconds > POLL_SECONDS:

@@ -1,7 +1,7 @@
 """Looks for the files of every stored tree, so that one that has vanished is found without a reader. Blocks.
 
 A pass takes at most a day, and a single turn in a small store. One loss suggests more, so after a loss the next turn
-checks everything. Contents are not read: `p2p.filestore.freeing.keeper` does that once a week.
+checks everything. Contents are not read: `p2p.filestore.freeing.cleaner` does that once a week.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.files.cached_trees import DONE, FAILED, MAKES, WANTS, CacheOffer, CacheRequest, CacheTurn
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.system.tasks import cancel_all, run_periodically

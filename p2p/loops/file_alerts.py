@@ -2,7 +2,7 @@
 
 The leader raises the first three, because it knows which node has each tree. A loss is reported immediately. The other
 two are reported only after a delay, because `p2p.loops.file_copies` normally adds them soon. The disk alert means
-that `p2p.filestore.freeing.keeper` found too little to delete. The leader also runs `file_expiry` here, and raises
+that `p2p.filestore.freeing.cleaner` found too little to delete. The leader also runs `file_expiry` here, and raises
 the alert about running jobs whose snapshots fail.
 """
 

@@ -4,8 +4,8 @@ Only the leader does this, based on the nodes' reports. A *survey* compares need
 `coordination.scheduling.copies` what each lacks. It hands those trees to the queues of `p2p.filestore.copying`, and
 records missing and surplus trees in `FileHolders`.
 
-A survey covers all trees only when the nodes have changed (`coordination.leader.copies.survey_scope`). Otherwise, a tree
-that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
+A survey covers all trees only when the nodes have changed (`coordination.leader.copies.survey_scope`). Otherwise, a
+tree that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
 A name that asks for a number of copies relies on this loop to make them, so it does not wait. Neither does a folder of
 the definition.
 

@@ -24,7 +24,7 @@ class FileReportLoop(Loop):
         self._files, self._leadership, self._node = files, leadership, node
         self._life, self._number = secrets.token_hex(8), 0
         self._reported_to: tuple[object, ...] | None = None  # the leader that received the last report
-        self._measured_for: int | None = None  # the term whose leader the keeper was last woken for
+        self._measured_for: int | None = None  # the term whose leader the cleaner was last woken for
         self._shortage = 0  # as last reported
 
     async def clean_up(self) -> None:

@@ -1,4 +1,4 @@
-"""The leader's reaper, which expires lost, overdue and stuck attempts. `coordination.leader.term.leases` identifies them."""
+"""The leader's reaper, which expires the attempts that `coordination.leader.term.leases` finds lost or stuck."""
 
 from __future__ import annotations
 

@@ -194,7 +194,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
         address_of=lambda name: _host_of(node, name),
         members=node.cluster.names,
         remoteness=node.cluster.network.remoteness,
-        doubted=lambda: {member.node for member in node.cluster.members() if member.state is not State.ALIVE},
+        unresponsive=lambda: {member.node for member in node.cluster.members() if member.state is not State.ALIVE},
         pool_nodes=node.cluster.pool_nodes,
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
         voters=lambda: voters_of(node.cluster),

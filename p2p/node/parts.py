@@ -56,7 +56,7 @@ from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.gpu.record import GpuUseLog
 from p2p.worker.inputs.remote import RemoteInputs
 from p2p.worker.launch.job_site import JobSite
-from p2p.worker.machine.usage_history import UsageHistory
+from p2p.worker.machine.recent_usage import RecentUsage
 
 log = logging.getLogger("p2p.node")
 
@@ -131,7 +131,7 @@ class NodeParts:
             self.alerts, self.loops, lambda: self.hardware, lambda: None if settings.untrusted else self.tls
         )
         self.gpus_sampled = asyncio.Event()
-        self.history = UsageHistory()
+        self.history = RecentUsage()
         self.gpu_record = GpuUseLog(settings.data_dir / "gpus.db")
 
     @property

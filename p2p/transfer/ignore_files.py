@@ -70,8 +70,8 @@ class IgnoreFile:
         """``LINE: message`` for each line that probably does not do what its author meant."""
         if not self.is_known_to_git:
             return ["1: the file is wholly or partly UTF-16, which git cannot read; save it as UTF-8"]
-        doubts = ((number, row, _doubt(row, self._is_lenient)) for number, row in self._rows)
-        return [f"{number}: {row[:80]!r} {doubt}" for number, row, doubt in doubts if doubt]
+        caveats = ((number, row, _caveat(row, self._is_lenient)) for number, row in self._rows)
+        return [f"{number}: {row[:80]!r} {caveat}" for number, row, caveat in caveats if caveat]
 
     @cached_property
     def _names(self) -> re.Pattern[str]:
@@ -148,7 +148,7 @@ def _readings(row: str) -> list[str]:
     return [pattern] if shorter == pattern or pattern.startswith("!") else [shorter, pattern]
 
 
-def _doubt(row: str, is_lenient: bool) -> str:
+def _caveat(row: str, is_lenient: bool) -> str:
     """What is probably wrong with a line; empty if nothing is."""
     if "\r" in row:
         return "has CR line ends, which git does not recognize; save the file with LF line ends"

@@ -94,7 +94,8 @@ class Job(NamedTuple):
 
 
 class Leases:
-    """A small model of `coordination.leader.term.leases`: each job's attempt and last renewal, by the leader's clock."""
+    """A small model of `coordination.leader.term.leases`: each job's attempt and last renewal, by the leader's
+    clock."""
 
     def __init__(self) -> None:
         self._held: dict[int, tuple[int, float]] = {}

@@ -867,7 +867,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a learned quota deletes results": Fault(
         "e13f46bf",
-        "p2p/filestore/freeing/keeper.py",
+        "p2p/filestore/freeing/cleaner.py",
         "stored, room = self._store.used, self._space(learned=False)",
         "stored, room = self._store.used, self._space()",
         "tests/unit/p2p/filestore/test_quota.py::test_learned_limit_deletes_no_results",
@@ -952,7 +952,7 @@ FAULTS: dict[str, Fault] = {
     "snapshots take six checkpoints on the job's disk": Fault(
         "2d74abca",
         "p2p/worker/snapshots/storing/capture.py",
-        "if has_keeper and self.saves.is_repeated else set()",
+        "if has_holder and self.saves.is_repeated else set()",
         "if False else set()",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_lending_changes_nothing_that_the_program_can_see",
     ),
@@ -1707,7 +1707,7 @@ FAULTS: dict[str, Fault] = {
     "a node offers GPUs that CUDA cannot open until its first check": Fault(
         "0eccb5983",
         "p2p/worker/gpu/sampler.py",
-        "probed.result(until - self._clock())",
+        "probed.result(min(until - self._clock(), FIRST_PROBE_SECONDS))",
         "pass",
         "tests/unit/p2p/worker/gpu/test_cuda_check.py::test_first_reading_has_the_verdict",
     ),
@@ -2593,7 +2593,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/lifecycle/verdict.py",
         'return "metric" in fields',
         "return False",
-        "tests/unit/p2p/features/experiments/test_metric_history.py::test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it",
+        "tests/unit/p2p/features/experiments/test_saved_values.py::test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it",
     ),
     "a consumed game is delivered again under its name": Fault(
         "e9925fe0",

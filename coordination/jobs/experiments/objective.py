@@ -71,7 +71,7 @@ class Best(NamedTuple):
     score: float
     passed_over: int  # runs that diverged, or that were stopped early with a better score
     unscored: int  # runs that never reported the metric
-    notes: list[str]  # for the user: why runs were passed over, and any doubt about the winner
+    notes: list[str]  # for the user: why runs were passed over, and any caveat about the winner
 
 
 class Objective(NamedTuple):
@@ -107,7 +107,7 @@ class Objective(NamedTuple):
         """``lower val`` or ``higher last acc``"""
         return f"{'higher' if self.maximize else 'lower'} {'last ' * self.last}{self.metric}"
 
-    def doubt(self, *, rises: bool = False, option: str = "") -> str | None:
+    def caveat(self, *, rises: bool = False, option: str = "") -> str | None:
         """For an objective that was written without a direction: why the default may be wrong, if the name of the
         metric or its rising curves suggest that. `option` precedes the advised objective."""
         is_named = by_name(self.metric) == "max"
@@ -150,14 +150,14 @@ class Objective(NamedTuple):
             for candidate in scored
             if not self._diverged(candidate[0]) and self.rank(candidate[1]) < self.rank(score)
         ]
-        notes = [*self._doubts(winner), *self._about_diverged(diverged), *self._about_stopped(better)]
+        notes = [*self._caveats(winner), *self._about_diverged(diverged), *self._about_stopped(better)]
         notes += self._about_tie([run.id for run, _ in tied], score, len(runs))
         return Best(winner.id, score, len(diverged) + len(better), len(runs) - len(reported), notes)
 
     def _diverged(self, run: CandidateRun) -> bool:
         return run.metrics[self.metric]["last"] is None
 
-    def _doubts(self, winner: CandidateRun) -> Iterable[str]:
+    def _caveats(self, winner: CandidateRun) -> Iterable[str]:
         if self._diverged(winner):
             yield f"no run ended with a finite value: the last {self.metric} of {winner.id} is NaN or infinite too"
             return

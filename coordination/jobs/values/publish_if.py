@@ -16,7 +16,7 @@ from coordination.jobs.experiments import direction
 
 HAS_OUTPUTS: Final = "has_outputs"
 MOST_THRESHOLDS = 20
-LONGEST_NAME, LONGEST_DOUBT = 200, 400
+LONGEST_NAME, LONGEST_CAVEAT = 200, 400
 MOST_LISTED, LISTED_CHARS = 20, 80  # of the numbers in a message, and of each name
 HIGHEST_RATE = 1.000001  # a sum in single precision may exceed 1
 
@@ -110,7 +110,7 @@ def judged(thresholds: Mapping[str, Bounds], result: bytes | None, metrics: byte
     return {name: _number(given[name][0]) for name in thresholds}
 
 
-class _Doubt(str):
+class _Caveat(str):
     """Why a metric has no final value, in the words of its worker."""
 
     __slots__ = ()
@@ -122,7 +122,7 @@ def _problem(name: str, bounds: Bounds, values: list[Any], *, is_result: bool) -
         if is_result:
             return "which is not in its result (if a job writes a result, its metrics do not count)"
         return "which is neither in a result nor among its metrics"
-    if isinstance(values[0], _Doubt):
+    if isinstance(values[0], _Caveat):
         return f"which has no final value, because {values[0]}"
     numbers = [_number(value) for value in values]
     if not all(map(math.isfinite, numbers)):
@@ -208,8 +208,8 @@ def _final_of(row: list[Any]) -> list[Any]:
     incomplete, _, final = [*row[5:8], None, None, None][:3]
     if isinstance(final, list) and final:
         return final
-    doubt = final or incomplete
-    return [_Doubt(str(doubt)[:LONGEST_DOUBT].encode(errors="replace").decode())] if doubt else row[:1]
+    caveat = final or incomplete
+    return [_Caveat(str(caveat)[:LONGEST_CAVEAT].encode(errors="replace").decode())] if caveat else row[:1]
 
 
 def _parsed(raw: bytes) -> Any:

@@ -232,7 +232,7 @@ class Scheduler:
         try:
             schedule = await self._aside(partial(Schedule.model_validate_json, body))
             next_ms = schedule.due_after(now)
-            if why := self._dispatcher.keeper.why_job_waits(schedule.job):
+            if why := self._dispatcher.trimmer.why_job_waits(schedule.job):
                 self._waiting[name] = f"schedule {name} waits, because {why}"
                 return 0  # it stays due
             self._waiting.pop(name, None)

@@ -155,7 +155,7 @@ class TrainingLoopRunner:
             tags=iterations.tags_of(loop, last)
             + await self._dispatcher.ask(lambda reader: reader.sources.origin_tags(last.id)),
             copies=0,
-            keep=await self._dispatcher.keeper.usable_keep(KEPT_VERSIONS),
+            keep=await self._dispatcher.trimmer.usable_keep(KEPT_VERSIONS),
             numbers_once=True,
             job=last.id,
             times=left.get("times", ""),
@@ -183,7 +183,7 @@ class TrainingLoopRunner:
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         for job in loop.jobs:
-            if why := self._dispatcher.keeper.why_job_waits(job):
+            if why := self._dispatcher.trimmer.why_job_waits(job):
                 raise _Waits(why)
         if last is not None and last.state != "completed":
             keys = iterations.keys_of(MAX_JOBS, last.batch)  # an earlier definition may have had more jobs

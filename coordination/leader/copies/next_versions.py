@@ -1,4 +1,7 @@
-"""Finds the versions of a worker's inputs that its next jobs will probably need (`p2p.worker.prefetching.next_versions`)."""
+"""Finds the versions of a worker's inputs that its next jobs will probably need.
+
+`p2p.worker.prefetching.next_versions` asks for them.
+"""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
-from coordination.leader.definitions import changes, checks, credentials, history, replacing
+from coordination.leader.definitions import changes, checks, credentials, past_definitions, replacing
 from coordination.leader.definitions.changes import DefinitionChange
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
@@ -117,7 +117,7 @@ class DefinitionApplier:
 
     async def stored(self, version: int) -> Kinds:
         """A definition of the history, with its folders. Raises Refused (404) and InvalidInput."""
-        applied = history.find(await self._definitions.versions(), version)
+        applied = past_definitions.find(await self._definitions.versions(), version)
         kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
         return kinds.with_folders(applied.folders)
 
@@ -159,9 +159,9 @@ class DefinitionApplier:
             if not self._dispatcher.leads:
                 return [f"{file} has no effect while another node leads; p2pctl jobs apply changes the whole cluster"]
             await self._update_schedules()
-            await self._dispatcher.keeper.settle()
+            await self._dispatcher.trimmer.settle()
             mistakes = map(str, await self._mistakes(kinds, required))
-            return [*_missing_folders(kinds), *mistakes, *filter(None, [self._dispatcher.keeper.problem])]
+            return [*_missing_folders(kinds), *mistakes, *filter(None, [self._dispatcher.trimmer.problem])]
 
     async def _sealed(self, kinds: Kinds) -> Kinds:
         run = self._dispatcher.submitter.validator.run
@@ -172,15 +172,15 @@ class DefinitionApplier:
     async def _catch_up(self) -> None:
         self._dispatcher.check_leads()
         await self._definitions.refresh()
-        await self._dispatcher.keeper.settle()
+        await self._dispatcher.trimmer.settle()
 
     async def _settle_keeps(self) -> None:
         """The plan has checked what the new definition deletes. A leader that takes over first checks that again."""
         with suppress(Refused, OutcomeUnknown):
-            await self._dispatcher.keeper.settle(may_delete=True)
+            await self._dispatcher.trimmer.settle(may_delete=True)
 
     def _record(self, kinds: Kinds, plan: DefinitionPlan, revert: Revert | None) -> Applied:
-        summary = history.summary_of(plan["changes"], plan["changed_files"])
+        summary = past_definitions.summary_of(plan["changes"], plan["changed_files"])
         now_ms, user = self._dispatcher.now_ms(), CALLER.get().name
         applied = Applied(plan["version"], now_ms, user, kinds.text, kinds.folders, summary)
         return (
@@ -211,7 +211,7 @@ class DefinitionApplier:
         """Finishes a return whose version is stored already, because its leader may have failed at that point."""
         if done.reverted_to != revert.version:
             raise Refused(422, "this idempotency key was used for a different request", field="Idempotency-Key")
-        summary, in_force = history.stored_summary(done), self._dispatcher.definition_version
+        summary, in_force = past_definitions.stored_summary(done), self._dispatcher.definition_version
         plan: DefinitionPlan = {
             "version": in_force,
             "dry_run": False,
@@ -259,7 +259,7 @@ class DefinitionApplier:
     async def _with_present_keeps(self, kinds: Kinds) -> tuple[Kinds, list[str]]:
         """A revert is for the code. It never lowers a `keep`, because the versions may be needed to recover."""
         raised = {}
-        rules = await self._dispatcher.keeper.rules()  # they remember a renaming after its alias is removed
+        rules = await self._dispatcher.trimmer.rules()  # they remember a renaming after its alias is removed
         for name, present in self._dispatcher.kinds.by_name.items():
             for known in set(kinds.names).intersection((name, *rules.former_names.get(name, ()))):
                 kind = kinds.canonical(known)
@@ -295,7 +295,7 @@ class DefinitionApplier:
         mistakes = await self._mistakes(kinds, required)
         if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
             raise kinds.error_at(certain.place, certain.field, certain.text)
-        losses, about_versions = await self._dispatcher.keeper.consequences(kinds)
+        losses, about_versions = await self._dispatcher.trimmer.consequences(kinds)
         if losses and not may_delete:
             cause = "by a smaller `keep`, or because a reader of @new is removed"
             remedy = "to allow that, add --allow-delete, or allow_delete=1 to the query"

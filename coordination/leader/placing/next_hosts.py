@@ -72,7 +72,7 @@ class NextHosts:
         self._spared: set[str] = set()  # jobs whose environment has been considered
         self._spares: dict[str, Hint] = {}  # by worker, until it asks
         self._hints: dict[str, list[Hint]] = {}  # by worker
-        self._doubted: Collection[str] = ()
+        self._unresponsive: Collection[str] = ()
         self.uninformed: set[str] = set()  # workers whose claim must return, because they have new hints
 
     def has_hints(self, worker: str) -> bool:
@@ -116,7 +116,7 @@ class NextHosts:
 
     async def tick(self) -> None:
         leader, rounds = self._leader, self._leader.rounds
-        self._doubted = leader.doubted() if leader.leases.by_worker else ()
+        self._unresponsive = leader.unresponsive() if leader.leases.by_worker else ()
         leader.files.suspected = suspected = frozenset(filter(self._is_silent, leader.leases.by_worker))
         leaving = suspected | self._draining()
         at_risk = self._at_risk(leaving)
@@ -140,7 +140,7 @@ class NextHosts:
 
     def _is_silent(self, worker: str) -> bool:
         """Gossip notices a power cut within seconds, and a large snapshot needs all the time until the lease lapses."""
-        patience_ms = self._leader.suspect_ms // (4 if worker in self._doubted else 1)
+        patience_ms = self._leader.suspect_ms // (4 if worker in self._unresponsive else 1)
         return self._leader.mono_ms() - self._leader.last_heard_at(worker) >= patience_ms
 
     def _draining(self) -> set[str]:

@@ -1,6 +1,6 @@
 """Deletes fetched results when nodes need the space, and holds the largest users' jobs if that is not enough.
 
-Each node reports its space (`p2p.filestore.freeing.keeper`). `coordination.space.fleet_plan` chooses the results, and
+Each node reports its space (`p2p.filestore.freeing.cleaner`). `coordination.space.fleet_plan` chooses the results, and
 `coordination.space.holds` the users.
 """
 

@@ -14,7 +14,7 @@ from coordination.jobs.series import place_of
 from coordination.jobs.values import choices, file_times
 from coordination.leader.core import LeaderCore
 from coordination.leader.term.endings import Ending
-from coordination.leader.versions.trimming import SeriesKeeper
+from coordination.leader.versions.trimming import VersionTrimmer
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.specs import StoredSpec
@@ -43,8 +43,8 @@ class Receipt(NamedTuple):
 class LiveFiles:
     """Its calls raise Refused (409) for an attempt that is over."""
 
-    def __init__(self, leader: LeaderCore, keeper: Callable[[], SeriesKeeper]) -> None:
-        self._leader, self._keeper = leader, keeper
+    def __init__(self, leader: LeaderCore, trimmer: Callable[[], VersionTrimmer]) -> None:
+        self._leader, self._trimmer = leader, trimmer
 
     async def window(self, worker: str, job: str, attempt: int, path: str, has: str) -> WindowNews:
         """`has` are the versions in the worker's folder."""
@@ -92,11 +92,11 @@ class LiveFiles:
         """The fields `keep` and `pause` of a `Receipt`."""
         if (mark := place_of(spec)) is None:
             return 0, ""
-        keeper = self._keeper()
-        if any(held.series == mark["key"] for held in keeper.held):
-            await keeper.run()  # the populator's next turn may be ten seconds away
+        trimmer = self._trimmer()
+        if any(held.series == mark["key"] for held in trimmer.held):
+            await trimmer.run()  # the populator's next turn may be ten seconds away
         kind = self._leader.kinds.by_name.get(mark["key"].partition(" ")[0])
-        pause = next((held.why for held in keeper.held if held.series == mark["key"]), "")
+        pause = next((held.why for held in trimmer.held if held.series == mark["key"]), "")
         return (kind.keep or 0) if kind is not None else 0, pause
 
     def _check_attempt(self, worker: str, job: str, attempt: int) -> None:

@@ -62,7 +62,7 @@ class _Plan(NamedTuple):
     held: list[HeldSeries]
 
 
-class SeriesKeeper:
+class VersionTrimmer:
     """Used only on the event loop."""
 
     def __init__(self, leader: LeaderCore, definitions: Definitions, validator: Validator) -> None:

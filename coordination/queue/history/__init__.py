@@ -6,7 +6,7 @@ events or another table. Every limit is a number of rows and not an age, so a wr
 
 - `recording` receives the state machine's calls. Start there.
 - `subjects` limits the kinds, variants and names that have a history of their own.
-- `steps` has their `totals` over time, in steps that widen with age. `numbers` reads those of a result.
+- `intervals` has their `totals` over time, in intervals that widen with age. `numbers` reads those of a result.
 - `moments` has single publications, dropped versions and applied definitions.
 - `incidents` has alerts, pauses, lost nodes and times without a leader.
 

@@ -21,7 +21,7 @@ from coordination.jobs.training_loops import name_of
 from coordination.jobs.values.file_names import is_temporary
 from coordination.queue import commands as c
 from coordination.queue import specs
-from coordination.queue.history import incidents, moments, numbers, steps, subjects, totals
+from coordination.queue.history import incidents, intervals, moments, numbers, subjects, totals
 from coordination.queue.history.subjects import Subject, Subjects
 from coordination.queue.history.totals import Totals
 from coordination.queue.specs import StoredSpec
@@ -34,7 +34,7 @@ from coordination.queue.versions.rolling_back import RollBackPlan
 POPULATOR, LOOP, SCHEDULE, USER = "populator", "loop", "schedule", "user"  # the first word of `Subject.submitter`
 MOST_VARIANT_CHARS = 1_000  # a longer variant is merged into its kind
 MOST_WITHDRAWN_NAMES = 20
-LONGEST_MS = 366 * steps.DAY  # of an attempt, whatever start its worker reports
+LONGEST_MS = 366 * intervals.DAY  # of an attempt, whatever start its worker reports
 _LOOPS = name_of("")
 _NO_VARIANT = "{}"
 _NO_RESULTS = (None, b"{}")
@@ -87,7 +87,7 @@ class Recording:
                 self._add_definition(body, json.loads(body)["at_ms"])
         capacity = self._subjects.id_of(Subject(subjects.CAPACITY), now_ms)
         for at_ms, counters in command.usage:
-            steps.add(self._run, capacity, at_ms, Totals(counters))
+            intervals.add(self._run, capacity, at_ms, Totals(counters))
         if command.outage is not None:
             since_ms, until_ms, cause = command.outage
             incidents.add_past(self._run, c.Trouble("no_leader", "", "", "critical", cause, since_ms), until_ms)
@@ -96,7 +96,7 @@ class Recording:
     def end_entry(self, now_ms: int) -> None:
         for subject, amounts in self._work.items():
             id = self._subjects.id_of(subject, now_ms, is_recurring=subject.submitter != USER)
-            steps.add(self._run, id, now_ms, amounts)
+            intervals.add(self._run, id, now_ms, amounts)
         self._work.clear()
 
     # -- jobs ----------------------------------------------------------------------------------------------------------
@@ -212,7 +212,7 @@ class Recording:
         self, name: str, fields: dict[str, Any], found: dict[str, float], now_ms: int, *, is_recurring: bool
     ) -> None:
         id = self._subjects.id_of(Subject(subjects.NAME, name), now_ms, is_recurring=is_recurring)
-        steps.add(self._run, id, now_ms, Totals({totals.PUBLISHED: 1}))
+        intervals.add(self._run, id, now_ms, Totals({totals.PUBLISHED: 1}))
         kept = dict(islice(found.items(), totals.MOST_NUMBERS))
         moments.add(self._run, id, moments.PUBLICATION, now_ms, {"name": name, **fields, "numbers": kept})
 

@@ -10,15 +10,15 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from coordination.queue.history import moments, steps
+from coordination.queue.history import intervals, moments
 
 VARIANT, KIND, NAME, CAPACITY, DEFINITION = "variant", "kind", "name", "capacity", "definition"  # the types
 MOST = {VARIANT: 128, KIND: 64, NAME: 128}
 OTHERS = "*"  # stands for what was merged
 PUBLISHES = "@publishes"  # in a variant, beside its params: the name that its jobs publish
 MOST_NAMES_OF_SERIES = 8  # each job may publish a name of its own, and must not push out other series
-IDLE_MS = steps.DAY
-RETIRED_MS = 32 * steps.DAY  # until recurring work gives way to that of users; a monthly schedule keeps its place
+IDLE_MS = intervals.DAY
+RETIRED_MS = 32 * intervals.DAY  # until recurring work gives way to that of users; a monthly schedule keeps its place
 _COLUMNS = "type, name, variant, submitter"
 _IDLEST = (
     f"SELECT {_COLUMNS}, "  # noqa: S608 - constants
@@ -97,7 +97,7 @@ class Subjects:
         parent = self.id_of(into, now_ms, is_recurring=is_recurring)
         if (id := self._ids.pop(subject, None)) is None:
             return  # it was merged to make room for `into`
-        steps.move(self._run, id, parent)
+        intervals.move(self._run, id, parent)
         moments.move(self._run, id, parent, now_ms)
         self._recurring.discard(id)
         self._run("DELETE FROM history_subjects WHERE id = ?", (id,))

@@ -34,7 +34,7 @@ class Applied(NamedTuple):
     user: str | None
     text: str
     folders: Mapping[str, Mapping[str, Any]]
-    summary: Mapping[str, Any] | None = None  # see `coordination.leader.definitions.history.VersionSummary`
+    summary: Mapping[str, Any] | None = None  # see `coordination.leader.definitions.past_definitions.VersionSummary`
     reverted_to: int | None = None  # the version whose file and folders it has, if it is a return to that one
     key: str = ""  # the idempotency key of that return
     raised_keeps: Mapping[str, int | None] = {}  # by kind: the `keep` that this return has left in force

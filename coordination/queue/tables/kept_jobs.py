@@ -1,6 +1,7 @@
 """What protects finished jobs from deletion: pins, and results that nobody has fetched.
 
-The leader decides what is deleted (`coordination.leader.space.retention`). Here are its reads and the table ``kept_jobs``.
+The leader decides what is deleted (`coordination.leader.space.retention`). Here are its reads and the table
+``kept_jobs``.
 """
 
 from __future__ import annotations

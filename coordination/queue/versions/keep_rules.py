@@ -1,7 +1,8 @@
 """What the definitions and schedules say about versions: each kind's `keep`, and the holds that they place.
 
 The queue has its own copy, which the leader replaces with `commands.SetKeepRules`. Every deletion follows that copy, so
-an edited file or another leader's file deletes nothing before `coordination.leader.versions.trimming` has accepted the change.
+an edited file or another leader's file deletes nothing before `coordination.leader.versions.trimming` has accepted the
+change.
 """
 
 from __future__ import annotations

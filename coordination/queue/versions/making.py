@@ -189,8 +189,8 @@ def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, 
     _note_verdict(run, kind, job, item, made)
     note_outcome(run, seq, spec, made["version"], was_stale=False)
     descent.note_publication(run, seq, name, made["version"])
-    if made["created"] and (doubt := stale_starts.doubt(run, job, newest.version)):
-        text = f"{name}@{made['version']} was published, although {doubt}"
+    if made["created"] and (caveat := stale_starts.caveat(run, job, newest.version)):
+        text = f"{name}@{made['version']} was published, although {caveat}"
         return warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item
 

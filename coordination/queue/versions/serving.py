@@ -1,4 +1,6 @@
-"""The queue's part in keeping a service on its current model. `coordination.leader.auto_submit.service_updates` decides when.
+"""The queue's part in keeping a service on its current model.
+
+`coordination.leader.auto_submit.service_updates` decides when it changes.
 
 A job keeps the versions that its first attempt got, because its work must fit together. A service has no result, so
 each of its attempts chooses again. A *stand-in* is a second job that takes its connections meanwhile.

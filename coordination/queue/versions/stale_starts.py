@@ -50,7 +50,7 @@ def outdated_start(name: str, read: int, newest: int) -> str:
     return f"it started from {_shown(name, read)}, but the newest is now {_shown(name, newest)}"
 
 
-def doubt(run: RunStatement, job: StoredSpec, newest: int) -> str:
+def caveat(run: RunStatement, job: StoredSpec, newest: int) -> str:
     """What a job that does publish has missed, or "". `newest` is the version that it replaces."""
     name = job["publish"]
     named = [given for given in job.get("inputs", {}).values() if "name" in given]

@@ -121,5 +121,5 @@ def rises(metric: str, runs: Iterable[Run]) -> bool:
 
 def about_direction(goal: Objective, runs: Iterable[Run]) -> list[str]:
     """For an objective that was written without a direction: a warning if the default looks wrong."""
-    doubt = goal.doubt(rises=rises(goal.metric, runs))
-    return [doubt] if doubt else []
+    caveat = goal.caveat(rises=rises(goal.metric, runs))
+    return [caveat] if caveat else []

@@ -12,7 +12,7 @@ from typing import Any, Protocol, cast
 
 from config.credentials import masked_text
 from coordination.queue.history import incidents, moments, subjects, totals
-from coordination.queue.history.steps import TIERS
+from coordination.queue.history.intervals import TIERS
 from coordination.queue.history.subjects import OTHERS, Subject
 from coordination.queue.history.totals import Totals
 from coordination.reads.history import response as r

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from coordination.queue.commands import Trouble
 from coordination.queue.history import incidents
-from coordination.queue.history.steps import TIERS
+from coordination.queue.history.intervals import TIERS
 from coordination.queue.history.subjects import Subject
 
 _STEPS = (

@@ -15,7 +15,7 @@ from coordination.queue.tables.attempt_notes import Facts
 from coordination.reads.timeline import slow_nodes
 from coordination.reads.timeline.attempts import AttemptPeriod, attempts_in, within
 from coordination.reads.timeline.kept_work import ALL, Kept, kept_work
-from coordination.reads.tries import HistoryStep
+from coordination.reads.tries import Transition
 from coordination.wording import few, span
 
 PARTS: tuple[Part, ...] = get_args(Part)
@@ -30,7 +30,7 @@ class RecordedJob(NamedTuple):
     """What the queue has of a job. `steps` are the newest consecutive ones, and `snapshots` has the time of each
     attempt's last snapshot. `saved_after_ms` has that snapshot's field, if it is still known."""
 
-    steps: Sequence[HistoryStep]
+    steps: Sequence[Transition]
     notes: Mapping[int, Facts]
     snapshots: Mapping[int, int]
     is_service: bool
@@ -119,7 +119,7 @@ def _shown(attempt: AttemptPeriod, parts: Counter[Part]) -> TimelineAttempt:
     }
 
 
-def _ending(attempt: AttemptPeriod, end: HistoryStep) -> str:
+def _ending(attempt: AttemptPeriod, end: Transition) -> str:
     words = causes.in_words(attempt.cause)
     if end.state in ("completed", "cancelled"):
         return ": ".join(filter(None, [end.state, words]))

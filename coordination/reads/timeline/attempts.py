@@ -13,7 +13,7 @@ from coordination import causes
 from coordination.jobs.experiments.timeline import Part
 from coordination.jobs.states import FINISHED, IN_PROGRESS
 from coordination.queue.tables.attempt_notes import Facts
-from coordination.reads.tries import HistoryStep
+from coordination.reads.tries import Transition
 
 LAST_WORDS_SHARE = 0.1  # output that lasts less than this share of the silence before it is a result or a traceback
 
@@ -30,7 +30,7 @@ class AttemptPeriod:
     facts: Facts
     snapshot: int | None  # when its last one was taken
     running: int | None = None  # when the queue learned of its start
-    end: HistoryStep | None = None
+    end: Transition | None = None
     after: Counter[Part] = field(default_factory=Counter)
 
     @property
@@ -102,7 +102,7 @@ def within(at: float, first: int, last: int) -> int:
 
 
 def attempts_in(
-    steps: Sequence[HistoryStep], now: int, notes: Mapping[int, Facts], snapshots: Mapping[int, int]
+    steps: Sequence[Transition], now: int, notes: Mapping[int, Facts], snapshots: Mapping[int, int]
 ) -> list[AttemptPeriod]:
     """`steps` are consecutive, and their times do not decrease. An attempt that was given up and then resumed has run
     all the time."""

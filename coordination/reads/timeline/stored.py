@@ -17,7 +17,7 @@ from coordination.queue.tables.snapshots import recorded
 from coordination.reads.timeline import slow_nodes
 from coordination.reads.timeline.account import Account, RecordedJob
 from coordination.reads.timeline.slow_nodes import ComparableRun, SlowNode
-from coordination.reads.tries import HistoryStep
+from coordination.reads.tries import Transition
 
 DAY_MS = 86_400_000
 LONG_SECONDS = 60.0  # a job with one undisturbed attempt has a timeline once it has run this long
@@ -73,11 +73,11 @@ class TimelineReads:
         return slow_nodes.among(runs)
 
     def _account(self, seq: int, now_ms: int) -> Account | None:
-        rows, steps = self._run(_STEPS, (seq,)).fetchall(), list[HistoryStep]()
+        rows, steps = self._run(_STEPS, (seq,)).fetchall(), list[Transition]()
         for _, n, *step in rows:
             if n != rows[0][1] - len(steps):
                 break
-            steps.append(HistoryStep(*step))
+            steps.append(Transition(*step))
         if len(steps) < rows[0][1]:  # the oldest attempt may have lost its claim
             steps = [step for step in steps if step.attempt > steps[-1].attempt]
         if not any(step.state == "claimed" for step in steps):

@@ -51,7 +51,7 @@ from p2p.worker.folders.job_folders import Cleaned
 from p2p.worker.gpu.record import GpuUseLog
 from p2p.worker.inputs.url_helpers import Errands
 from p2p.worker.inspection.ports import Port, PortConnection
-from p2p.worker.machine.usage_history import UsageHistory
+from p2p.worker.machine.recent_usage import RecentUsage
 
 MIN_INDEX_SECONDS = 2.0
 PAGE_SECONDS = 0.7  # how long a status read waits for a majority to confirm the leader
@@ -68,7 +68,7 @@ class Context:
     operations: Operations
     dispatcher: Dispatcher
     bus: EventBus
-    history: UsageHistory
+    history: RecentUsage
     alerts: Callable[[], list[StandingAlert]]  # this node's active alerts
     copied_alerts: Callable[[], list[StandingAlert]]  # its copy of the leader's
     drift: DriftWatch

@@ -50,7 +50,7 @@ def value_in(text: str, name: str) -> SecretInput:
                 f"the input looks like NAME=VALUE but does not set {name}, so all of it was stored; "
                 "to store one variable, give the secret that variable's name"
             )
-    return SecretInput(value.text, value.notes + _doubts(value.text))
+    return SecretInput(value.text, value.notes + _caveats(value.text))
 
 
 def _variables(text: str) -> tuple[list[_Variable], int | None]:
@@ -96,7 +96,7 @@ def _verbatim(text: str) -> SecretInput:
     return SecretInput(text, [])
 
 
-def _doubts(text: str) -> list[str]:
+def _caveats(text: str) -> list[str]:
     if len(text.encode()) < SHORTEST_MASKED:
         return [f"a value of fewer than {SHORTEST_MASKED} characters is not masked in logs"]
     again = "if that is a mistake, run this command again with the value alone"

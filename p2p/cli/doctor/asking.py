@@ -235,8 +235,8 @@ def _clock(status: NodeReply, hello: NodeReply) -> ClockOffset | None:
         if reply.well and at is not None:
             seconds = at if reply is status else at / 1000
             middle, half = (reply.began + reply.ended) / 2, (reply.ended - reply.began) / 2
-            found.append(ClockOffset(ahead=seconds - middle, doubt=max(half, 0.0)))
-    return min(found, key=lambda clock: clock.doubt, default=None)
+            found.append(ClockOffset(ahead=seconds - middle, margin=max(half, 0.0)))
+    return min(found, key=lambda clock: clock.margin, default=None)
 
 
 def elections(asker: Asker, address: str) -> int | None:

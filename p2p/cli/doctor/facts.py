@@ -27,7 +27,7 @@ class ClockOffset:
     """How many seconds a node's clock is ahead of this machine's, and the uncertainty of that."""
 
     ahead: float
-    doubt: float
+    margin: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -150,13 +150,13 @@ def clock(c: ClusterFacts) -> list[Finding] | None:
         clocks.setdefault(c.asked.node, c.asked.clock)
     if not clocks:
         return None
-    clocks[THIS_MACHINE] = ClockOffset(ahead=0.0, doubt=0.0)
+    clocks[THIS_MACHINE] = ClockOffset(ahead=0.0, margin=0.0)
     aheads = sorted(found.ahead for found in clocks.values())
     middle = min(aheads[(len(aheads) - 1) // 2], aheads[len(aheads) // 2], key=abs)
     found = []
     for node, node_clock in sorted(clocks.items()):
         offset = node_clock.ahead - middle
-        certain = abs(offset) - node_clock.doubt
+        certain = abs(offset) - node_clock.margin
         if certain <= SKEW_WARNING_SECONDS:
             continue
         whose = "this machine's clock" if node == THIS_MACHINE else "its clock"

@@ -64,9 +64,9 @@ def choose(client: CliClient, ids: Sequence[str], objective: Notation, *, as_jso
         warn(terminal.plain(warning))
     if left:
         warn(f"{unfinished}, so the best may change; add --watch to wait")
-    doubt = Objective.parse(goal).doubt(rises=sort["rises"], option="--best")
-    if doubt and objective.direction is None:  # the request has a direction, so that a parameter cannot match
-        warn(terminal.plain(doubt))
+    caveat = Objective.parse(goal).caveat(rises=sort["rises"], option="--best")
+    if caveat and objective.direction is None:  # the request has a direction, so that a parameter cannot match
+        warn(terminal.plain(caveat))
     score = found["best"]["metrics"][sort["name"]][sort["value"]]
     return {**found["best"], "objective": goal, "score": score, "unfinished": left}
 

@@ -29,8 +29,8 @@ from p2p.cli.ledger import ProjectLedger, started_afresh, started_ns, started_un
 from p2p.cli.run.job_changes import ProjectChanges, start_of
 from p2p.cli.run.merge import Merge, Shortcut
 from p2p.cli.run.merging import moved_versions
+from p2p.cli.run.merging.actions import RunToMerge
 from p2p.cli.run.merging.apply import Merged
-from p2p.cli.run.merging.steps import RunToMerge
 from p2p.cli.run.run_folders import RUNS, folder_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies

@@ -19,11 +19,11 @@ from p2p.cli.ledger import ProjectLedger
 from p2p.cli.run import afresh
 from p2p.cli.run.job_changes import ProjectChanges, WrittenEntry
 from p2p.cli.run.local_project import LocalProject
+from p2p.cli.run.merging.actions import MergePlan, RunToMerge, WriteApart
 from p2p.cli.run.merging.apply import Downloaded, MergeApplier, Merged
 from p2p.cli.run.merging.databases import has_header, members
 from p2p.cli.run.merging.observe import Observation, ProjectObserver
 from p2p.cli.run.merging.plan import as_created, has_new_content, plan
-from p2p.cli.run.merging.steps import MergePlan, RunToMerge, WriteApart
 from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.content import CHUNK_BYTES, digests_to_copy
 from p2p.transfer.download import Unavailable, fetch_tree

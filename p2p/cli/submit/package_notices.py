@@ -16,7 +16,7 @@ from coordination.jobs.values.project_tools import folders_up, tool_of
 from p2p.cli.client import CliClient
 from p2p.cli.submit.local_files import LocalFiles
 from p2p.system.errors import CliError
-from p2p.system.packages import doubts, fingerprints, pip_config, requirement_files, uv_config
+from p2p.system.packages import fingerprints, local_lines, pip_config, requirement_files, uv_config
 from p2p.system.packages.pip_config import FILE_VARIABLE, SOURCES
 from p2p.system.packages.requirement_files import RequirementLine
 from p2p.transfer.sending.working_dir import WorkingDir
@@ -60,7 +60,7 @@ class PackageNotices:
         named = self._own.get(FILE_VARIABLE)
         config = named or pip_config.in_project(file, self._sent.text) or ""
         config = next(filter(self._sent.has, (_normal(config), _normal(self._cwd, config))), config)
-        if named and not doubts.is_absolute(named) and not self._sent.has(config):
+        if named and not local_lines.is_absolute(named) and not self._sent.has(config):
             yield f"{FILE_VARIABLE} names {named}, which is not uploaded, so the job will fail"
         elif config and not named:
             yield f"pip's settings in {config} apply to {file}, although pip does not read that file by default"
@@ -72,23 +72,27 @@ class PackageNotices:
         used = [line.value for line in lines if line.option in SOURCES] + [self._sent.text(config)]
         used += [source for uv_file in configs for source in uv_file.sources]
         has_index = any(used) or any(map(_INDEX_VARIABLE.fullmatch, (*self._own, *self._secrets)))
-        yield from _first(file, [f"{line}: {text}" for line in lines if (text := self._doubt(line, folder, has_index))])
+        yield from _first(
+            file, [f"{line}: {text}" for line in lines if (text := self._caveat(line, folder, has_index))]
+        )
         if not any(line.option in ("index-url", "no-index") for line in lines):
             settings = self._pip_settings(file) if not named else {}
             yield from self._of_pip_settings(settings, used)
             yield from self._of_uv_settings(folder, used)
         yield from self._of_python(file)
 
-    def _doubt(self, line: RequirementLine, folder: str, has_index: bool) -> str | None:
+    def _caveat(self, line: RequirementLine, folder: str, has_index: bool) -> str | None:
         path = line.path
         if path is None or ";" in line.value:
-            return doubts.about(line, [*self._own, *self._secrets], has_index=has_index)
-        if doubts.is_absolute(path):
-            return doubts.about_missing(path)
+            return local_lines.about(line, [*self._own, *self._secrets], has_index=has_index)
+        if local_lines.is_absolute(path):
+            return local_lines.about_missing(path)
         path = _normal("" if line.option else folder, path)
         is_linked = any(f"{path}/".startswith(f"{link}/") for link in self._working.links)
         return (
-            None if is_linked or requirement_files.is_installable(path, self._sent.has) else doubts.about_missing(path)
+            None
+            if is_linked or requirement_files.is_installable(path, self._sent.has)
+            else local_lines.about_missing(path)
         )
 
     def _of_uv_project(self, file: str) -> Iterator[str]:

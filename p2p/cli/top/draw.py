@@ -27,13 +27,13 @@ BLOCKS, SPARKS = " ▏▎▍▌▋▊▉█", "▁▂▃▄▅▆▇█"
 PLAIN_BLOCKS, PLAIN_SPARKS = " #", ".:-=+*#@"
 OLD_SECONDS = 10.0  # an older copy of the queue is reported
 TITLE, HEAD, CHOSEN, FOCUS = "reverse", "bold", "reverse", "bold cyan"
-GOOD, DOUBTFUL, BAD, QUIET = "green", "yellow", "bold red", "dim"
+GOOD, WARNING, BAD, QUIET = "green", "yellow", "bold red", "dim"
 STATE_STYLES = {
-    "alive": GOOD, "suspect": DOUBTFUL, "dead": BAD, "left": QUIET, "draining": DOUBTFUL, "cordoned": DOUBTFUL,
-    "running": GOOD, "completed": GOOD, "failed": BAD, "pending": DOUBTFUL, "waiting": QUIET, "claimed": "cyan",
+    "alive": GOOD, "suspect": WARNING, "dead": BAD, "left": QUIET, "draining": WARNING, "cordoned": WARNING,
+    "running": GOOD, "completed": GOOD, "failed": BAD, "pending": WARNING, "waiting": QUIET, "claimed": "cyan",
     UNHEARD: BAD,
 }  # fmt: skip
-MEMBER_STYLES = {"completed": GOOD, "running": "cyan", "pending": QUIET, "cancelled": DOUBTFUL, "failed": BAD}
+MEMBER_STYLES = {"completed": GOOD, "running": "cyan", "pending": QUIET, "cancelled": WARNING, "failed": BAD}
 MOST_TROUBLES = 4  # lines for problems
 SAID_NODES = 4
 OF_GPUS = ("GPUS", "BUSY", "GPU MEMORY")
@@ -84,7 +84,7 @@ def bar(share: float | None, width: int, style: BarStyle, text: str = "", *, har
     shown = style.blocks[-1] * (eighths // full)
     if eighths % full:
         shown += style.blocks[eighths % full]
-    colour = GOOD if harmless or share < 0.7 else DOUBTFUL if share < 0.9 else "red"
+    colour = GOOD if harmless or share < 0.7 else WARNING if share < 0.9 else "red"
     return Text.assemble((shown, colour), (style.dot * (room - len(shown)), QUIET), text.rjust(width - room))
 
 
@@ -176,7 +176,7 @@ def job_columns(style: BarStyle, jobs: Sequence[JobRow] = ()) -> list[TopColumn]
 
 
 def _job_state(row: JobRow) -> Text:
-    return Text(row.state, DOUBTFUL) if row.warning and row.state != "failed" else _state(row.state)
+    return Text(row.state, WARNING) if row.warning and row.state != "failed" else _state(row.state)
 
 
 def _attempt(row: JobRow, width: int) -> str:
@@ -187,7 +187,7 @@ def _attempt(row: JobRow, width: int) -> str:
 
 def _progress(row: JobRow, width: int, style: BarStyle) -> Text:
     why = row.why or (row.warning and f"warning: {row.warning}")
-    colour = DOUBTFUL if row.state in ("pending", "waiting") or not row.why else BAD
+    colour = WARNING if row.state in ("pending", "waiting") or not row.why else BAD
     if row.members is not None:
         return _members(row.members, width, why)
     if row.progress is not None:
@@ -207,7 +207,7 @@ def _members(members: Members, width: int, why: str) -> Text:
         parts = [(MARKS[state] * n, MEMBER_STYLES[state]) for state, n in members.cells(CELLS - 2)]
         line = Text.assemble("[", *parts, "] ")
     line.append(members.in_words(width - len(line)))
-    return line.append(f"; {why}", DOUBTFUL) if why else line
+    return line.append(f"; {why}", WARNING) if why else line
 
 
 def _short(seconds: float | None) -> str:
@@ -426,22 +426,22 @@ def troubles(found: Picture, state: TopState) -> list[tuple[str, str]]:
         wrong.append((f"no leader: requests are rejected ({why})", BAD))
     if found.stale and (found.age is None or found.age > OLD_SECONDS):
         when = "at an unknown time" if found.age is None else f"{span(found.age)} ago"
-        wrong.append((f"the queue is shown from a copy made {when}", DOUBTFUL))
+        wrong.append((f"the queue is shown from a copy made {when}", WARNING))
     wrong += _alerts(found)
     for states, words, style in (
-        (("dead", UNHEARD), "gone", BAD), (("suspect",), "suspected to be dead", DOUBTFUL),
+        (("dead", UNHEARD), "gone", BAD), (("suspect",), "suspected to be dead", WARNING),
     ):  # fmt: skip
         wrong += _named([row.node for row in found.nodes if row.state in states], words, style)
     voters = len(found.voters)
     if found.leader is not None and found.voters_here == voters // 2 + 1 < voters:
-        wrong.append(("losing one more voter stops the queue", DOUBTFUL))
+        wrong.append(("losing one more voter stops the queue", WARNING))
     here = [row for row in found.nodes if row.state == "alive"]
     sick = [row.node for row in here if row.gpu_error or any(not gpu.healthy for gpu in row.gpus)]
     wrong += _named(sick, "with GPUs that are not offered", BAD)
     if found.healthy is False and found.leader is not None:
         wrong.append((f"unhealthy: {found.message}", BAD))
     if found.not_ready and found.leader is not None:
-        wrong.append((f"{found.asked} is not ready: {found.not_ready}", DOUBTFUL))
+        wrong.append((f"{found.asked} is not ready: {found.not_ready}", WARNING))
     return sorted(wrong, key=lambda trouble: trouble[1] != BAD)
 
 
@@ -459,7 +459,7 @@ def _alerts(found: Picture) -> list[tuple[str, str]]:
     first = found.alerts[0]
     more = f" (+{len(found.alerts) - 1})" if len(found.alerts) > 1 else ""
     where = f"{first.node}: " if first.node else ""
-    return [(f"{where}{first.name}: {first.message}{more}", BAD if first.severity == "critical" else DOUBTFUL)]
+    return [(f"{where}{first.name}: {first.message}{more}", BAD if first.severity == "critical" else WARNING)]
 
 
 def _panes(view: TopView, found: Picture, room: int, width: int, style: BarStyle) -> list[Text]:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from p2p.features.environments import capture
 from p2p.features.environments.result import BuildResult
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.filestore.storing.flush import sync_file_system
 from p2p.filestore.storing.store import BadPart, Missing, Store
 from p2p.system.portable import READ_NO_FOLLOW

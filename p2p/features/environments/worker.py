@@ -27,7 +27,7 @@ from p2p.features.environments.recipes import NoRecipe, Tool
 from p2p.features.environments.result import BuildResult, Prepared
 from p2p.features.environments.reuse import EnvironmentReuse, built_of
 from p2p.features.environments.runs import BuildOrder, BuildRuns, SetupFailed, Unstored
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
 from p2p.filestore.tree_cache import Cached

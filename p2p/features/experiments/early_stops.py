@@ -17,8 +17,8 @@ from coordination.causes import STOPPED_EARLY
 from coordination.jobs.experiments import direction, halving
 from coordination.leader.term.leases import StopNotice
 from coordination.queue.commands import Rung
-from p2p.features.experiments.metric_watch import MetricWatch, WatchedSeries
-from p2p.features.experiments.metrics.series import Point
+from p2p.features.experiments.metric_watch import MetricWatch, WatchedPoints
+from p2p.features.experiments.metrics.points import Point
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
@@ -34,7 +34,7 @@ TOGETHER_SECONDS = 5.0  # values at one step that are closer than this are one r
 class _Watched:
     job: LocalJob
     rule: halving.Halving
-    read: Callable[[], WatchedSeries]
+    read: Callable[[], WatchedPoints]
     answered: int  # the highest rung that the leader has decided; -1 while an earlier attempt may have lost
     lost: bool = False
     stop_by: float | None = None  # monotonic; until then, a save in progress delays its stop

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import msgpack
 
-from p2p.features.experiments.metrics import best_files, file_sources, history
+from p2p.features.experiments.metrics import best_files, file_sources, saved_values
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
@@ -45,12 +45,15 @@ def _record_start(job: LocalJob, contents: Contents | None) -> None:
         (job.folder / INHERITED).write_bytes(msgpack.packb([contents.history, by_path, best_files.restored(contents)]))
 
 
-def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], best_files.BestFiles | None]:
+def inherited(job: LocalJob) -> tuple[saved_values.History | None, dict[str, bytes], best_files.BestFiles | None]:
     """What `record_start` has noted for the attempt's `MetricCollector`. The history is None if there is none."""
     with acting(job.user), suppress(OSError, ValueError, TypeError, AttributeError):
         packed, checksums, best = read_manifest(job.folder / INHERITED)
         versions = {bytes(path): (int(at), int(size), bytes(content)) for path, (at, size, content) in best.items()}
-        values, sums = history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}
+        values, sums = (
+            saved_values.unpacked(packed),
+            {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()},
+        )
         suspects = [best_files.Replaced(bytes(path), int(attempt)) for path, attempt in msgpack.unpackb(packed)[2:3]]
         return values, sums, best_files.BestFiles(job, versions, *suspects)
     return None, {}, None

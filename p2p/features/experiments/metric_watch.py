@@ -25,11 +25,11 @@ from coordination.leader.attempts.attempt_reports import LiveMetrics
 from coordination.reads.progress import BarProgress
 from p2p.features.experiments import metric_files
 from p2p.features.experiments.log_progress.reader import LogProgress
-from p2p.features.experiments.metrics import history, not_compared
+from p2p.features.experiments.metrics import not_compared, saved_values
 from p2p.features.experiments.metrics.collector import MetricCollector
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
-from p2p.features.experiments.metrics.series import Point
+from p2p.features.experiments.metrics.points import Point
 from p2p.runner.confinement.behalf import thread_time
 from p2p.system.job_user import acting
 from p2p.system.tasks import run_periodically
@@ -60,7 +60,7 @@ _REPORTS = frozenset({report_file.REPORTS, progress_log.PROGRESS, progress_log.F
 _USUAL = frozenset({"stdout", "stderr", "result.json", STDIN_FILE, OUTPUTS, CHECKPOINTS})  # in an attempt's folder
 
 
-class WatchedSeries(NamedTuple):
+class WatchedPoints(NamedTuple):
     points: list[Point]
     is_complete: bool  # the attempt has exited, and everything is read
     lacks_earlier: bool = False  # it is a retry without the values of earlier attempts
@@ -114,23 +114,23 @@ class MetricWatch(AttemptHook, MetricReader):
 
     def has_series(self, contents: Contents) -> bool:
         try:
-            return any(len(metric.points) > 1 for metric in history.unpacked(contents.history).values())
+            return any(len(metric.points) > 1 for metric in saved_values.unpacked(contents.history).values())
         except ValueError:
             return False
 
     def record_start(self, job: LocalJob, contents: Contents) -> None:
         metric_files.record_start(job, contents)
 
-    def follow(self, job: LocalJob, name: str) -> Callable[[], WatchedSeries]:
+    def follow(self, job: LocalJob, name: str) -> Callable[[], WatchedPoints]:
         """Returns a function that reads what is new and returns all values of a metric so far. It blocks, and still
         works after the attempt has been reported."""
         attempt = self._attempt(job)
 
-        def read() -> WatchedSeries:
+        def read() -> WatchedPoints:
             with attempt.lock:
                 self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
                 lacks_earlier = job.attempt > 1 and not attempt.collector.has_history
-                return WatchedSeries(attempt.collector.series(name), attempt.collected is not None, lacks_earlier)
+                return WatchedPoints(attempt.collector.series(name), attempt.collected is not None, lacks_earlier)
 
         return read
 
@@ -221,7 +221,7 @@ class MetricWatch(AttemptHook, MetricReader):
         if not _may_be_read(job):
             return Metrics()
         if job.key in self._without_metrics:
-            return Metrics(history.packed({}))
+            return Metrics(saved_values.packed({}))
         attempt, saved_at = self._attempt(job), metric_files.last_save(listing)
         with suppress(OSError):
             saved_at = max(saved_at, (job.folder / CHECKPOINT_FILE).lstat().st_mtime)
@@ -243,7 +243,7 @@ class MetricWatch(AttemptHook, MetricReader):
                 for name, count in counts.items()
                 if name not in saved or saved[name].before(saved_at) == len(saved[name].points)
             }
-        return Metrics(history.packed(saved, lost), (summary or b"").decode())
+        return Metrics(saved_values.packed(saved, lost), (summary or b"").decode())
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 

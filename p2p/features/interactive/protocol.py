@@ -1,5 +1,5 @@
-"""The messages between a client and `command`, or the main process of an interactive job. `p2p.worker.steps.wire`
-frames them.
+"""The messages between a client and `command`, or the main process of an interactive job.
+`p2p.worker.task_hosting.wire` frames them.
 
 The client's first message is one of these:
 

@@ -10,7 +10,7 @@ the attempt's lease. The job's record then says whether the service is ready, an
        └── forward.py       follows a service to the node on which it is ready
 
 `coordination.jobs.values.services` defines the name and the probe, `coordination.queue.retry` restarts a service,
-`coordination.leader.auto_submit.service_updates` keeps it on its current model, `coordination.reads.job_names` finds it by name,
-and `coordination.leader.sources.ended_services` passes its files to its replacement. The core carries the forwarded bytes
-(`p2p.api.routes.jobs.ports`), because the Python client needs that too.
+`coordination.leader.auto_submit.service_updates` keeps it on its current model, `coordination.reads.job_names` finds it
+by name, and `coordination.leader.sources.ended_services` passes its files to its replacement. The core carries the
+forwarded bytes (`p2p.api.routes.jobs.ports`), because the Python client needs that too.
 """

@@ -10,6 +10,6 @@ job, whose main process runs the script and its ``srun`` steps. Start with `comm
     job_copy.py             the paths of a batch job in its copy of an uploaded directory
     node.py, routes.py      /jobs/{id}/signal, for scancel --signal
 
-`coordination.jobs.values.slurm` defines the job field that carries the script and its options. `p2p.worker.steps` runs
-the tasks of a step.
+`coordination.jobs.values.slurm` defines the job field that carries the script and its options.
+`p2p.worker.task_hosting` runs the tasks of a step.
 """

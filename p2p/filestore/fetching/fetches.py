@@ -20,7 +20,7 @@ from coordination.leader.files.holders import ARCHIVE
 from p2p.cluster.network import Network
 from p2p.filestore.fetching import local_parts, slowness
 from p2p.filestore.fetching.priorities import Priority
-from p2p.filestore.freeing.keeper import COMING_SECONDS
+from p2p.filestore.freeing.cleaner import COMING_SECONDS
 from p2p.filestore.storing.store import BadPart, IncomingTree, Missing, Store
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all

@@ -19,7 +19,7 @@ from contextlib import suppress
 from itertools import chain, filterfalse
 from pathlib import Path
 
-from p2p.filestore.freeing.keeper import COMING_SECONDS
+from p2p.filestore.freeing.cleaner import COMING_SECONDS
 from p2p.filestore.storing.store import BadPart, IncomingTree, Missing, Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.packs import SMALL_BYTES

@@ -16,7 +16,7 @@ from functools import partial
 from config.settings import FileSettings
 from coordination.space import node_plan
 from coordination.space.amounts import NOTHING, Space, of_tree, total
-from p2p.filestore.freeing.keeper import ASK_AT_ONCE, NO_LEADER
+from p2p.filestore.freeing.cleaner import ASK_AT_ONCE, NO_LEADER
 from p2p.filestore.freeing.package_caches import Deletable, PackageCaches
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.filestore.storing.store import Missing, Store

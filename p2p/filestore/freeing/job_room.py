@@ -28,7 +28,7 @@ from typing import Protocol
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.space import node_plan
 from coordination.space.amounts import Disk, Space
-from p2p.filestore.freeing.keeper import SpaceKeeper, size_text
+from p2p.filestore.freeing.cleaner import StoreCleaner, size_text
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Missing, Store
 from p2p.system import disk_space
@@ -79,11 +79,11 @@ class JobRoom:
     def __init__(
         self,
         store: Store,
-        keeper: SpaceKeeper,
+        cleaner: StoreCleaner,
         holders: Callable[[str, Collection[str]], Sequence[Address]],
         reserve: int,
     ) -> None:
-        self._store, self._keeper, self._holders, self._reserve = store, keeper, holders, reserve
+        self._store, self._cleaner, self._holders, self._reserve = store, cleaner, holders, reserve
         self.tenants: Sequence[Tenant] = ()
         self.finished: DeletableFolders | None = None
         self.lenders: Collection[str] | None = None
@@ -101,21 +101,21 @@ class JobRoom:
         return disk_space.usage(self._store.folder, learned=learned).free
 
     def _lacking(self, size: int) -> int:
-        return self._reserve + size + self._keeper.coming_bytes() - self._free()
+        return self._reserve + size + self._cleaner.coming_bytes() - self._free()
 
     def expect_saves(self) -> int:
         """Sets the room for the jobs' next saves aside, and returns its size."""
         expected = sum(tenant.expected_bytes for tenant in self.tenants)
-        if expected != self._keeper.for_jobs:
+        if expected != self._cleaner.for_jobs:
             self._planned_free = 0
-        self._keeper.for_jobs = expected
+        self._cleaner.for_jobs = expected
         return expected
 
     def look(self) -> float:
         """Does what cannot wait for a leader or another node. Returns the seconds until the next look."""
         expected = self.expect_saves()
         disk = disk_space.usage(self._store.folder)
-        unclaimed = disk.free - self._keeper.coming_bytes()
+        unclaimed = disk.free - self._cleaner.coming_bytes()
         # The jobs' files are scanned less often than the disk, so a save in progress must not count twice.
         self._planned_free = max(unclaimed - expected, self._planned_free)
         is_foreseen = self._reserve <= self._planned_free <= unclaimed + WRITE_BYTES
@@ -131,12 +131,12 @@ class JobRoom:
 
     def tidy(self) -> float:
         """Makes room if it is needed. It runs beside `look`, and returns the same."""
-        began, expected = time.monotonic(), self._keeper.for_jobs
+        began, expected = time.monotonic(), self._cleaner.for_jobs
         if is_writing := self._sees_write():
             expected = max(expected, self._margin)
         is_short = expected >= WRITE_BYTES and self._lacking(expected) > 0
         if is_due := is_short and (is_writing or began >= self._retry_at):
-            self._keeper.free_unneeded(self._lacking(expected))
+            self._cleaner.free_unneeded(self._lacking(expected))
         for tenant in self.tenants:
             tenant.trim(is_short=is_short and self._lacking(expected) > 0)
         if is_due:
@@ -145,7 +145,7 @@ class JobRoom:
             self._retry_at = began + max((time.monotonic() - began) / FUTILE_SHARE, CALM_SECONDS)
         if is_writing and not self.make(self._margin, [tenant.lend for tenant in self.tenants]):
             if self._free() < self._reserve:
-                self._keeper.free_spare(self._reserve - self._free())
+                self._cleaner.free_spare(self._reserve - self._free())
             for tenant in self.tenants:
                 while self._free(learned=tenant.is_retry) < self._reserve and tenant.give_up():
                     self._store.sweep()
@@ -159,7 +159,7 @@ class JobRoom:
         if learned_total != self._learned_total:  # less is free, although nothing was written
             self._learned_total = learned_total
             self._most_free = 0
-        unclaimed = free - self._keeper.coming_bytes()
+        unclaimed = free - self._cleaner.coming_bytes()
         if is_writing := min(self._most_free - free, self._most_unclaimed - unclaimed) >= WRITE_BYTES:
             self._most_free = self._most_unclaimed = 0
         self._most_free = max(free, self._most_free)
@@ -178,7 +178,7 @@ class JobRoom:
 
         with self._lock:
             if (lacking := self._lacking(size)) > 0:
-                self._keeper.free_unneeded(lacking)
+                self._cleaner.free_unneeded(lacking)
             for step in takewhile(lambda _: self._lacking(size) > 0, steps() if lacking > 0 else ()):
                 if step():
                     self._store.sweep()
@@ -204,8 +204,8 @@ class JobRoom:
         """The room that this node could make for a job's files. It counts all trees and caches, although some are
         needed, so it errs towards trying the node. That includes an earlier snapshot of the job, whose unchanged files
         take no further space."""
-        share = self._keeper.share_bytes()
-        room = self._keeper.free_bytes() + self._store.used_bytes + cache_bytes
+        share = self._cleaner.share_bytes()
+        room = self._cleaner.free_bytes() + self._store.used_bytes + cache_bytes
         if room < share and self.finished is not None:
             room += self.finished.estimate(room)
         return min(room, share)
@@ -233,7 +233,7 @@ class JobRoom:
         self._store.recall(self._store.loans.changed())
         for loan in self._store.loans.all().values():
             is_orphan = self.lenders is not None and loan.lender not in self.lenders
-            if is_orphan and self._store.data_bytes(loan.entry) < self._keeper.free_bytes():
+            if is_orphan and self._store.data_bytes(loan.entry) < self._cleaner.free_bytes():
                 with suppress(Missing, OSError):
                     self._store.own(loan.entry)
 

@@ -14,11 +14,11 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from p2p.filestore.freeing.keeper import ASK_AT_ONCE
+from p2p.filestore.freeing.cleaner import ASK_AT_ONCE
 from p2p.filestore.storing.store import HeldTree, Store
 
 # A sweep runs after this many deleted bytes and for at most this share of the time.
-# A node that lacks space sweeps immediately (`SpaceKeeper.make_room`).
+# A node that lacks space sweeps immediately (`StoreCleaner.make_room`).
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
 DROP_AT_ONCE = 100  # the most roots that a node accepts in a request line
 T = TypeVar("T")

@@ -1,4 +1,4 @@
-"""Frees the space of old snapshots for a node that has no room for new files. Blocks. `SpaceKeeper` decides when.
+"""Frees the space of old snapshots for a node that has no room for new files. Blocks. `StoreCleaner` decides when.
 
 Superseded snapshots are normally deleted by the job's node (`old_trees`), but a holder may have been away or busy, and
 a node that restarts forgets them. Spare snapshots are still recorded, so the leader must drop them first.
@@ -17,7 +17,7 @@ from p2p.filestore.storing.store import Missing, Store
 
 
 class SnapshotSpace:
-    """The three functions query the leader, and raise one of `keeper.NO_LEADER` without one. `needed` includes the
+    """The three functions query the leader, and raise one of `cleaner.NO_LEADER` without one. `needed` includes the
     trees that a job on this node is about to record."""
 
     def __init__(

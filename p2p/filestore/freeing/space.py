@@ -13,10 +13,10 @@ from coordination.space.amounts import Space
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.freeing.cache_limits import CacheLimits
+from p2p.filestore.freeing.cleaner import NO_LEADER, StoreCleaner
 from p2p.filestore.freeing.eviction import evictable
 from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.freeing.job_use import JobUse
-from p2p.filestore.freeing.keeper import NO_LEADER, SpaceKeeper
 from p2p.filestore.freeing.package_caches import PackageCaches
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.leader_files import LeaderFiles
@@ -59,7 +59,7 @@ class FileSpace:
             packages=packages,
             knows_jobs=jobs.is_known,
         )
-        self.keeper = SpaceKeeper(
+        self.cleaner = StoreCleaner(
             files.store,
             files.settings,
             self._needed,
@@ -75,15 +75,15 @@ class FileSpace:
                 needed=self._needed_or_in_use,
             ),
         )
-        self.room = JobRoom(files.store, self.keeper, self._holders, reserve_bytes)
+        self.room = JobRoom(files.store, self.cleaner, self._holders, reserve_bytes)
 
     def on_cached(self) -> None:
         if self.caches.used_bytes > self.caches.limit_bytes:
             self.trim_due.set()
 
     async def look(self, *, is_new_leader: bool) -> None:
-        """Has the keeper measure again for a new leader, and if the disk fills faster than its turns would notice."""
-        if is_new_leader or await self._files.run(self.keeper.has_news):
+        """Has the cleaner measure again for a new leader, and if the disk fills faster than its turns would notice."""
+        if is_new_leader or await self._files.run(self.cleaner.has_news):
             self.trim_due.set()
 
     def _free_disk(self, wanted_free: Space) -> None:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.filestore.quota import probe
 from p2p.filestore.quota.ballast import Ballast
 from p2p.filestore.quota.changes import DirectoryChanges, allowed_watches

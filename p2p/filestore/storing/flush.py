@@ -14,7 +14,7 @@ from p2p.transfer.durable import start_writing
 
 FEW = 16  # up to this many files are flushed one by one; for more, flushing their whole file system may be faster
 BYTES_PER_FLUSH = 1 << 20  # a disk writes about this much in the time that flushing one file takes
-MOST_IN_DOUBT = 1_000  # files that are flushed one by one where syncfs(2) is not reliable
+MOST_ONE_BY_ONE = 1_000  # files that are flushed one by one where syncfs(2) is not reliable
 _UNWRITTEN = re.compile(rb"^(?:Dirty|Writeback): *(\d+) kB", re.MULTILINE)
 
 
@@ -47,7 +47,7 @@ def _prefers_file_system(files: int, near: Path) -> bool:
     """Flushing a file system also waits for what others have written, such as gigabytes of a job's checkpoint."""
     if unwritten_bytes() > files * BYTES_PER_FLUSH:
         return False
-    return files > MOST_IN_DOUBT or _is_syncfs_reliable(near)
+    return files > MOST_ONE_BY_ONE or _is_syncfs_reliable(near)
 
 
 def _is_syncfs_reliable(near: Path) -> bool:

@@ -40,7 +40,7 @@ class References:
         self._added: set[str] = set()
         self._dropped: dict[str, str] = {}  # roots, by the paths of their lists in the trash
         self._suspects: set[str] = set()  # includes every object that no tree contains
-        self.is_in_doubt = True
+        self.needs_recount = True
 
     def note_added(self, root: str) -> None:
         with self._lock:
@@ -56,9 +56,9 @@ class References:
         with self._lock:
             self._suspects.update(ids)
 
-    def note_doubt(self) -> None:
+    def require_recount(self) -> None:
         with self._lock:
-            self.is_in_doubt = True
+            self.needs_recount = True
 
     def needs(self, path: str) -> bool:
         """Whether the next `update` reads this file."""
@@ -69,14 +69,14 @@ class References:
         with self._lock:
             added, self._added = self._added, set()
             dropped, self._dropped = self._dropped, {}
-            was_in_doubt, self.is_in_doubt = self.is_in_doubt, False
+            needed_recount, self.needs_recount = self.needs_recount, False
         try:
-            if not was_in_doubt and all(self._subtract(root, path) for path, root in dropped.items()):
+            if not needed_recount and all(self._subtract(root, path) for path, root in dropped.items()):
                 self._add(added - self._counted)
             else:
                 self._count_all()
         except BaseException:
-            self.note_doubt()
+            self.require_recount()
             raise
 
     def take_unused(self) -> set[str]:

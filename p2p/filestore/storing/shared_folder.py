@@ -127,7 +127,7 @@ class SharedFolders:
                         self._record(root, made)
                         del self._unflushed[root]
 
-    def doubt(self, root: str) -> None:
+    def distrust(self, root: str) -> None:
         """Forces a full check of the tree's folder at its next use."""
         with self._lock:
             self._watched.pop(root, None)

@@ -17,10 +17,10 @@
     trash/                   files that are being deleted, and the lists of dropped trees until the next sweep
 
 Files get their final names only once they are durable, so a crash leaves complete trees and resumable arrivals.
-`keeper` decides which trees to delete.
+`cleaner` decides which trees to delete.
 
 A tree counts only while its list and all its objects exist. Once one is found absent or corrupt, the tree is *damaged*:
-it is an arrival again, and keeps its other objects until `keeper` gives it up, because they may be the only copies.
+it is an arrival again, and keeps its other objects until `cleaner` gives it up, because they may be the only copies.
 """
 
 # ruff: noqa: PTH101, PTH104, PTH105, PTH108 - a Path for each small file takes longer than the work on it
@@ -624,7 +624,7 @@ class Store:
         if not (gone := self.lacking(sizes, tree.root)):
             return
         self.check_folders()
-        self._folders.doubt(tree.root)
+        self._folders.distrust(tree.root)
         with self._sparing(sizes):
             with self._lock:  # the tree may have been deleted or repaired meanwhile
                 if tree.root not in self._held or not any(self.lacking({id: sizes[id]}, tree.root) for id in gone):
@@ -693,7 +693,7 @@ class Store:
                         looked[root] = tree
             for root, found in looked.items():
                 if found is not None:
-                    self._folders.doubt(root)
+                    self._folders.distrust(root)
             with self._lock:
                 if self._held.keys() - looked.keys():
                     continue  # another tree arrived meanwhile
@@ -811,7 +811,7 @@ class Store:
         try:
             self._references.note_dropped(held.root, self._throw_away(self._file_of(held)))
         except OSError:  # a full disk may have no room for another name in the trash
-            self._references.note_doubt()
+            self._references.require_recount()
             os.unlink(self._file_of(held))
 
     def withdraw(self, arrival: IncomingTree, *, untouched_since: float) -> None:
@@ -831,7 +831,7 @@ class Store:
     @property
     def has_garbage(self) -> bool:
         """Whether trees may have been dropped whose objects no sweep has deleted yet."""
-        return self._swept < self._forgotten or self._references.is_in_doubt
+        return self._swept < self._forgotten or self._references.needs_recount
 
     def measure(self) -> None:
         """Finds `used_bytes` and empties the trash. Unlike the first `sweep`, it reads no tree."""
@@ -847,7 +847,7 @@ class Store:
     def recheck(self) -> None:
         """Makes the next sweep read every tree and measure every object, to find what has changed on the disk."""
         self._is_measured = False
-        self._references.note_doubt()
+        self._references.require_recount()
 
     def objects_only_in(self, roots: Iterable[str]) -> set[str]:
         """The objects that a sweep would delete if these trees were dropped."""
@@ -868,7 +868,7 @@ class Store:
             try:
                 self._delete_unused(set(keep).union(*awaited, *self._interrupted()))
             except OSError:
-                self._references.note_doubt()
+                self._references.require_recount()
                 raise
             finally:
                 with self._lock:

@@ -15,7 +15,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import capacity_use
 from coordination.queue import commands as c
-from coordination.queue.history.steps import MINUTE
+from coordination.queue.history.intervals import MINUTE
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import WHOLE
 from coordination.wording import span

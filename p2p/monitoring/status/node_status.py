@@ -30,7 +30,7 @@ from p2p.monitoring.status.node_info import NodeInfo, Resources
 from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
 from p2p.system.ids import node_of
-from p2p.worker.machine.usage_history import UsageHistory
+from p2p.worker.machine.recent_usage import RecentUsage
 
 STALE_SECONDS = 3.0  # a follower that has not heard from its leader for this long counts as leaderless
 QUEUE_PART_SECONDS = 0.7
@@ -157,7 +157,7 @@ class NodeStatus:
     peers: PeerClient
     dispatcher: Dispatcher
     alerts: AlertBook
-    history: UsageHistory
+    history: RecentUsage
     loops: Mapping[str, Loop]
     queue_status: Callable[[], Awaitable[QueueFigures]]  # reads this node's copy of the queue
     traces: dict[str, int] | None  # the number of traces by outcome; None if tracing is off

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.filestore.freeing.package_caches import Deletable, measure_folder
 from p2p.runner.linux.processes import boot_id
 from p2p.system import disk_space

@@ -24,7 +24,7 @@ from p2p.worker.gpu.probe import NoVerdict
 log = logging.getLogger(__name__)
 
 STOP_SECONDS = 2.0  # how long `stop` waits for a reading in progress
-DOUBT_SECONDS = 1.0  # between readings while a fault is not confirmed
+CONFIRM_SECONDS = 1.0  # between readings while a fault is not confirmed
 READINGS_PER_PROBE = 6
 FIRST_PROBE_SECONDS = 10.0  # a restarted node renews no lease of its running jobs while `start` waits
 
@@ -161,7 +161,7 @@ class GpuSampler:
         self._newest, self._reading_since = newest, None
         self._on_sample()
         is_in_doubt = newest.error is None and not all(fault.is_fatal for fault in newest.faults)
-        return min(self._interval, DOUBT_SECONDS) if is_in_doubt else self._interval
+        return min(self._interval, CONFIRM_SECONDS) if is_in_doubt else self._interval
 
     def _with_owners(self, gpu: GpuReading) -> GpuReading:
         holders = (h if h.process is not None else h._replace(process=self._identify(h.pid)) for h in gpu.holders)

@@ -1,4 +1,6 @@
-"""Finds attempts that hang. `p2p.loops.hang_watch` drives it, and `coordination.leader.attempts.hangs` decides the response.
+"""Finds attempts that hang.
+
+`p2p.loops.hang_watch` drives it, and `coordination.leader.attempts.hangs` decides the response.
 
 1. `output` recognizes progress in what a job prints, and `inquiry.ProgressRhythm` learns how long the job is usually
 silent. 2. During an unusual silence, `samples` reads the kernel's counters of every thread, and `activity` compares

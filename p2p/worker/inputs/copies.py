@@ -34,7 +34,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.storing.store import Store
 from p2p.filestore.storing.unpack import Write
 from p2p.runner.confinement import behalf

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import NO_ROOM, shown
 from p2p.filestore.storing.store import Missing

@@ -15,7 +15,7 @@ from itertools import accumulate
 from pathlib import Path
 
 from coordination.wording import files_of
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.storing.store import Store
 from p2p.transfer.times import Times, of_folders
 from p2p.transfer.tree import Tree, tree_of

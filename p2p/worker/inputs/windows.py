@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from p2p.filestore.freeing.keeper import NoRoom, size_text
+from p2p.filestore.freeing.cleaner import NoRoom, size_text
 from p2p.filestore.many_trees import NotFetched, ensure_all
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing, Store

@@ -23,7 +23,7 @@ from pathlib import Path
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values import ignored_files
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import is_remote, shown
 from p2p.filestore.storing.shared_folder import SINGLE

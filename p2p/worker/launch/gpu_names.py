@@ -1,7 +1,8 @@
 """Names a job's GPUs in ``CUDA_VISIBLE_DEVICES``, and explains failures that those names cause. Does no I/O.
 
 A UUID always selects the right GPU. An index does so only while CUDA numbers the GPUs as NVML does, so a job that asks
-for indexes gets UUIDs wherever that is in doubt. `coordination.leader.retrying.retry_decision` switches a job to indexes.
+for indexes gets UUIDs wherever that is in doubt. `coordination.leader.retrying.retry_decision` switches a job to
+indexes.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from coordination.job_warnings import FILES_OUTSIDE, JobWarning, first_of
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.runner.linux import processes
 from p2p.system.reach import is_within
 from p2p.system.tasks import run_periodically

@@ -24,7 +24,7 @@ from typing import NamedTuple
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, JobWarning, first_of
 from coordination.jobs.values.kept_paths import NONE
 from coordination.jobs.values.publish_if import HAS_OUTPUTS
-from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.freeing.cleaner import size_text
 from p2p.runner.confinement.behalf import by_node, thread_time
 from p2p.system.tasks import run_periodically
 from p2p.transfer.sending.scan import Scanned, scan

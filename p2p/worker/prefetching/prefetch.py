@@ -1,4 +1,4 @@
-"""Fetches the files of jobs that may move to this node, as the leader's hints say (`coordination.leader.placing.next_hosts`).
+"""Fetches the files of jobs that may move to this node, as `coordination.leader.placing.next_hosts` hints.
 
 A prefetch gets no secret, builds nothing, creates no folder for the job, and uses only space that is free. It shares
 its downloads with the real attempt, which does whatever is still missing and reports any problem.
@@ -20,7 +20,7 @@ from coordination.errors import in_words
 from coordination.leader.placing.next_hosts import MOST_PER_HOST, Hint
 from coordination.retries import SLOW
 from p2p.filestore.fetching.priorities import Priority
-from p2p.filestore.freeing.keeper import NoRoom, size_text
+from p2p.filestore.freeing.cleaner import NoRoom, size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
 from p2p.system.tasks import cancel_all, run_periodically, spawn

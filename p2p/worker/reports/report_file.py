@@ -28,7 +28,7 @@ from p2p.worker.reports.small_files import opened
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read
 MOST_KEPT = 1_000  # samples with the same names; a chart has at most 500 points
-MOST_SERIES = 100  # different sets of names that are thinned separately
+MOST_GROUPS = 100  # different sets of names that are thinned separately
 MOST_CACHED, MOST_FILES = 500_000, 1_000  # numbers and files in memory
 BOOKMARK_LINES = 1_000
 CHECKED_BYTES = 256  # before the offset: if they have changed, the file was rewritten
@@ -60,8 +60,8 @@ class _Bookmark(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Series:
-    """Evenly spaced samples with the same names. Rare reports, such as evaluations, form their own series and are not
+class _SampleGroup:
+    """Evenly spaced samples with the same names. Rare reports, such as evaluations, form their own group and are not
     thinned out by frequent ones. The samples with the lowest and highest value of each name stay too."""
 
     last: ReportedSample
@@ -99,7 +99,7 @@ class ReportFile:
     def _restart(self, inode: int, offset: int) -> None:
         self._inode, self._offset, self._checked = inode, offset, b""
         self._at: float | None = None
-        self._series: dict[tuple[str, ...], _Series] = {}
+        self._groups: dict[tuple[str, ...], _SampleGroup] = {}
         self._bookmarks: list[_Bookmark] = []
         self._lines = 0
         self.gaps = {TOO_LARGE} if offset else set()
@@ -108,7 +108,7 @@ class ReportFile:
     def thinned(self, handle: int) -> list[ReportedSample]:
         """Enough of the samples to draw every curve, with the first and the last."""
         unfinished = self._catch_up(handle)
-        kept = [sample for series in self._series.values() for sample in series.samples()]
+        kept = [sample for group in self._groups.values() for sample in group.samples()]
         return sorted(kept, key=lambda sample: sample.at) + unfinished
 
     def window(self, handle: int, wanted: SampleWindow) -> list[ReportedSample]:
@@ -136,7 +136,7 @@ class ReportFile:
                 with suppress(ValueError):
                     unfinished = _sample(parse(line), self._at)
         self._checked = _before(handle, self._offset)
-        self.weight = sum(len(series.kept) * len(series.last.numbers) for series in self._series.values())
+        self.weight = sum(len(group.kept) * len(group.last.numbers) for group in self._groups.values())
         return [unfinished] if unfinished is not None else []
 
     def _add(self, line: bytes) -> None:
@@ -157,11 +157,11 @@ class ReportFile:
         if len(sample.numbers) == MOST_NUMBERS and has_too_many(report):
             self.gaps.add(TOO_MANY)
         names = tuple(sample.numbers)
-        if names not in self._series and len(self._series) >= MOST_SERIES:
+        if names not in self._groups and len(self._groups) >= MOST_GROUPS:
             names = ()
-        if names not in self._series:
-            self._series[names] = _Series(sample)
-        self._series[names].add(sample)
+        if names not in self._groups:
+            self._groups[names] = _SampleGroup(sample)
+        self._groups[names].add(sample)
         self._at = sample.at
 
 

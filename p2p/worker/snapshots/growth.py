@@ -94,7 +94,7 @@ class Growth:
         """See `formats.is_whole`."""
         return self._files[path].is_whole if path in self._files else None
 
-    def changed_series(self) -> list[bytes]:
+    def changed_sequences(self) -> list[bytes]:
         return list(self._first_seen)
 
     def _seems_log(self, path: bytes) -> bool:

@@ -23,7 +23,7 @@ from coordination.leader.snapshots.offers import FUTILE
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from coordination.retries import SLOW
-from p2p.filestore.freeing.keeper import NO_ROOM
+from p2p.filestore.freeing.cleaner import NO_ROOM
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.client import AttemptReport

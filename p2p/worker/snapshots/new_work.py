@@ -37,7 +37,7 @@ class SavedNewWork(NamedTuple):
     has_advanced: bool = False
 
 
-class _RestoredSeries(NamedTuple):
+class _RestoredSequence(NamedTuple):
     oldest: bytes  # a path
     newest_ns: int
 
@@ -60,7 +60,7 @@ class NewWork:
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
         self._read_before_exit: set[bytes] | None = None
         self._results = ResultFiles(activity, Contents())
-        self._series: dict[bytes, _RestoredSeries] = {}  # by `_series_in_folder`
+        self._series: dict[bytes, _RestoredSequence] = {}  # by `_sequences_in_folder`
 
     def start_from(self, contents: Contents, is_read_by_node: Callable[[str], bool]) -> None:
         """Call this after the node's last read of the restored files. `is_read_by_node` gets a file's name. Blocks."""
@@ -71,8 +71,8 @@ class NewWork:
         for entry in files:
             self._restored.setdefault(_kind(entry.path), set()).add(entry.content)
             self._first.setdefault(names.series_of(entry.path), entry.content)
-            series = _series_in_folder(entry.path)
-            known = self._series.get(series) or _RestoredSeries(entry.path, contents.times.get(entry.path, 0))
+            series = _sequences_in_folder(entry.path)
+            known = self._series.get(series) or _RestoredSequence(entry.path, contents.times.get(entry.path, 0))
             self._series[series] = known._replace(oldest=entry.path)
         self._results = ResultFiles(self._activity, contents)
         self._at_start = {entry.path: entry.content for entry in files}
@@ -103,7 +103,7 @@ class NewWork:
 
     def has_resumed(self) -> bool:
         """Whether the attempt has read a restored file of another name, and has saved its successor."""
-        return not self._read_kinds().isdisjoint(map(_kind, self._activity.growth.changed_series()))
+        return not self._read_kinds().isdisjoint(map(_kind, self._activity.growth.changed_sequences()))
 
     def in_snapshot(self, files: SnapshotContents, without: Collection[bytes]) -> SavedNewWork:
         """`without` are the paths that are unusable, and so are no work."""
@@ -161,7 +161,7 @@ class NewWork:
     def _note_continued(self, saved: Collection[bytes], read: Collection[bytes]) -> None:
         """Notes the newest restored file that the `saved` paths continue."""
         newest_ns = 0
-        for name in self._series.keys() & map(_series_in_folder, saved):
+        for name in self._series.keys() & map(_sequences_in_folder, saved):
             series = self._series[name]
             if _kind(series.oldest) in read or not self._results.is_replaced(series.oldest):
                 newest_ns = max(newest_ns, series.newest_ns)
@@ -211,6 +211,6 @@ def _kind(path: bytes) -> bytes:
     return names.series_of(names.name_of(path))
 
 
-def _series_in_folder(path: bytes) -> bytes:
+def _sequences_in_folder(path: bytes) -> bytes:
     """A program that writes the same files into a new folder may have started over."""
     return names.parent_of(path) + b"/" + _kind(path)

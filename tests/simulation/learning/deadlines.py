@@ -29,7 +29,7 @@ class Deadlines:
         while True:
             await asyncio.sleep(TICK_SECONDS)
             with suppress(Refused):
-                if self._leaders.current().dispatcher.keeper.problem:  # the operator is asked to allow a deletion
+                if self._leaders.current().dispatcher.trimmer.problem:  # the operator is asked to allow a deletion
                     self._world.disturbed_at = self._world.now
             self._since = {key: self._since.get(key, self._world.now) for key in self._duties()}
             for rule, subject in self._since:

@@ -106,7 +106,7 @@ class Operator:
 
     async def _roll_back(self, node: Node, target: Version) -> None:
         leader, before = node.dispatcher, self._ledger.newest(target.name)
-        await leader.keeper.settle()
+        await leader.trimmer.settle()
         await leader.propose(c.RollBack(leader.now_ms(), target.name, target.number, may_empty=self._sometimes()))
         self._roll_backs.append((target, before))
         for hook in leader.hooks.rolled_back:
@@ -121,7 +121,7 @@ class Operator:
 
     async def _drop(self, node: Node, name: str, number: int, *, alone: bool) -> None:
         leader, may_empty = node.dispatcher, self._sometimes()
-        await leader.keeper.settle()
+        await leader.trimmer.settle()
         drop = c.DropFiles(leader.now_ms(), name, number, by_hand=True, descent=True, alone=alone, may_empty=may_empty)
         await leader.propose(drop)
 
@@ -130,7 +130,7 @@ class Operator:
         leader, history = node.dispatcher, self._ledger.history
         name = self._choose(name for name, versions in history.items() if versions and name != LOOP_STATE)
         root = self._choose(history[name].values()).root if self._sometimes(0.4) else root_of(self._world.now)
-        tags, keep = ("milestone",) * self._sometimes(), await leader.keeper.usable_keep(2 * self._sometimes())
+        tags, keep = ("milestone",) * self._sometimes(), await leader.trimmer.usable_keep(2 * self._sometimes())
         put = c.PutFiles(leader.now_ms(), name, root, 1, 1, "data", tags, 0, keep, numbers_once=True, descent=True)
         await leader.propose(put)
         for hook in leader.hooks.files_put:

@@ -11,7 +11,7 @@ from typing import Any
 from coordination.events import Event, EventType
 from coordination.queue import commands as c
 from coordination.queue.history import incidents, moments
-from coordination.queue.history.steps import TIERS
+from coordination.queue.history.intervals import TIERS
 from coordination.reads.history import report
 from coordination.reads.history.response import History
 from coordination.reads.reader import QueueReader

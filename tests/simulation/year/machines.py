@@ -21,10 +21,10 @@ from tests.simulation.learning.programs import root_of
 from tests.simulation.learning.scenario import DAY
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
+from tests.simulation.year.cleaner import Cleaner
 from tests.simulation.year.deploys import Deploys
 from tests.simulation.year.disks import Disk, Disks, Tree
 from tests.simulation.year.fleet import BROKEN, PROGRAMS
-from tests.simulation.year.keeper import Keeper
 from tests.simulation.year.progress import Progress
 from tests.simulation.year.results import Results
 
@@ -46,7 +46,7 @@ class Machine(machines.Machine):
     ) -> None:
         super().__init__(world, leaders, disk.name)
         self.disk, self._disks, self._deploys, self._progress = disk, disks, deploys, progress
-        self._keeper, self._results = Keeper(disks, disk), results
+        self._cleaner, self._results = Cleaner(disks, disk), results
         self._gpus = tuple(
             GpuOffer(uuid=f"GPU-{disk.name}-{index}", memory_mb=40_000, memory_free_mb=40_000)
             for index in range(world.scenario.slots)
@@ -62,7 +62,7 @@ class Machine(machines.Machine):
         if not self.disk.is_up:
             self._disks.change("reconnected", [self.disk], is_up=True)
         self._jobs = {key: self._jobs[key] for key in self._attempts}
-        await self._keeper.tidy(leader)
+        await self._cleaner.tidy(leader)
         await super()._turn(leader)
 
     def _report_files(self, leader: Dispatcher) -> None:
@@ -76,10 +76,12 @@ class Machine(machines.Machine):
             tuple(gained),
             tuple(changed - gained),
             free_bytes=disk.free_bytes,
-            space=self._keeper.take_measurement(),
+            space=self._cleaner.take_measurement(),
         )
         if not leader.files.report(report):
-            leader.files.report(report._replace(gained=tuple(disk.held), lost=(), whole=True, space=self._keeper.space))
+            leader.files.report(
+                report._replace(gained=tuple(disk.held), lost=(), whole=True, space=self._cleaner.space)
+            )
 
     def _offer(self, slots: int) -> Offer:
         is_total = slots == len(self._gpus)

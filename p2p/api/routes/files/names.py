@@ -24,7 +24,7 @@ from coordination.queue.tables.files import PutAnswer
 from coordination.reads.files.names import FileVersion, NameVersion
 from coordination.responses import AsOf, says
 from p2p.api.routes.files.outputs import holders
-from p2p.api.routes.history import NODE
+from p2p.api.routes.node_usage import NODE
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, Json, Relayed, fresh, integer, operation, string
@@ -228,7 +228,7 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     fields = {**body.model_dump(), "tags": tuple(body.tags), **acting()}
     if newest is not None and newest.root == body.root:
         fields |= {name: getattr(newest, name) for name in ("kind", "copies") if name not in body.model_fields_set}
-    fields["keep"] = await dispatcher.keeper.usable_keep(body.keep)
+    fields["keep"] = await dispatcher.trimmer.usable_keep(body.keep)
     made: PutAnswer = await dispatcher.propose(
         c.PutFiles(dispatcher.now_ms(), **fields, numbers_once=True, descent=True)
     )

@@ -88,7 +88,7 @@ async def roll_back(request: web.Request, body: Target) -> Json[RolledBack]:
         raise Refused(404, f"the version belongs in the body, so the path is /files/{name}/rollback", field="name")
     await node_context.read_point(request)
     dispatcher.voters().require_upgrade("a roll-back")
-    await dispatcher.keeper.settle()
+    await dispatcher.trimmer.settle()
     key = ownership.scoped_key(node_context, idempotency_key(request))
     command = c.RollBack(
         dispatcher.now_ms(), name, body.version, **acting(), may_empty=ALLOW_EMPTY.of(request), key=key
@@ -129,7 +129,7 @@ async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     name, version = _named(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
-    await dispatcher.keeper.settle()
+    await dispatcher.trimmer.settle()
     roots = await dispatcher.ask(lambda reader: reader.files.roots_of(name, version))
     alone, may_empty = ALONE.of(request), ALLOW_EMPTY.of(request)
     command = c.DropFiles(

@@ -15,9 +15,9 @@ from coordination.http.link import BYTES
 from coordination.jobs import kind_programs, sealing
 from coordination.jobs.field_types import Root, StrictModel, Text, Whole
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
-from coordination.leader.definitions import history
+from coordination.leader.definitions import past_definitions
 from coordination.leader.definitions.applying import DefinitionPlan, Revert
-from coordination.leader.definitions.history import DefinitionHistory
+from coordination.leader.definitions.past_definitions import PastDefinitions
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.bodies import read_model, read_raw
@@ -85,7 +85,7 @@ async def show(request: web.Request) -> web.Response:
     applied = definitions.applied
     text, version = (applied.text, applied.version) if applied else (definitions.from_file.text, 0)
     if (wanted := EARLIER.of(request)) is not None:
-        text, version = history.find(await definitions.versions(), wanted).text, wanted
+        text, version = past_definitions.find(await definitions.versions(), wanted).text, wanted
     clear = await context(request).dispatcher.unseal(None, sealing.sealed_values_in(text))
     text = sealing.unsealed(text, clear)
     return web.Response(text=text, headers={VERSION.name: str(version), "X-Content-Type-Options": "nosniff"})
@@ -93,12 +93,12 @@ async def show(request: web.Request) -> web.Response:
 
 @routes.get("/definition/history", Policy(ADMIN))
 @operation("listDefinitions")
-async def versions(request: web.Request) -> Json[DefinitionHistory]:
+async def versions(request: web.Request) -> Json[PastDefinitions]:
     """Lists the last ten applied definitions, with who applied each, when, and what it changed."""
     await context(request).read_point(request)
     definitions = context(request).dispatcher.definitions
     await definitions.refresh()
-    return answer(request, history.listed(await definitions.versions(), definitions.applied))
+    return answer(request, past_definitions.listed(await definitions.versions(), definitions.applied))
 
 
 @routes.post(

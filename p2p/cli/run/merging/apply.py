@@ -20,9 +20,7 @@ from p2p.cli.ledger import Brought, ProjectLedger
 from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.local_project import LocalProject, move, set_status
 from p2p.cli.run.merging import databases
-from p2p.cli.run.merging.moved_versions import BEFORE, MovedVersions
-from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin
-from p2p.cli.run.merging.steps import (
+from p2p.cli.run.merging.actions import (
     Adopt,
     CopyToRun,
     MergePlan,
@@ -36,6 +34,8 @@ from p2p.cli.run.merging.steps import (
     WriteApart,
     paths_of,
 )
+from p2p.cli.run.merging.moved_versions import BEFORE, MovedVersions
+from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin
 from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry

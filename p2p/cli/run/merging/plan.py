@@ -17,9 +17,7 @@ import unicodedata
 from collections.abc import Collection
 
 from p2p.cli.run.job_changes import ProjectChanges, WrittenEntry, is_same
-from p2p.cli.run.merging.databases import holds_data, main_file, members
-from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin, PathState
-from p2p.cli.run.merging.steps import (
+from p2p.cli.run.merging.actions import (
     Adopt,
     CopyToRun,
     MergePlan,
@@ -31,6 +29,8 @@ from p2p.cli.run.merging.steps import (
     Touch,
     WriteApart,
 )
+from p2p.cli.run.merging.databases import holds_data, main_file, members
+from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin, PathState
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.not_sent import is_of_a_tool
 

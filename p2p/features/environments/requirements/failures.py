@@ -8,7 +8,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from p2p.features.environments.requirements.plan import RequirementsPlan
-from p2p.system.packages import doubts, pip_config
+from p2p.system.packages import local_lines, pip_config
 from p2p.system.packages.requirement_files import RequirementLine, normalized
 
 MOST_NAMED = 5
@@ -39,18 +39,18 @@ def missing_paths(plan: RequirementsPlan) -> list[str]:
         if line.path and ";" not in line.value and (line.option or not line.is_constraint):
             place = Path("" if line.option else plan.folder, os.path.expanduser(line.path))  # noqa: PTH111
             if not os.path.lexists(place):
-                found.append(f"{line}: {doubts.about_missing(line.path)}")
+                found.append(f"{line}: {local_lines.about_missing(line.path)}")
     return found
 
 
-def doubted(plan: RequirementsPlan, variables: Collection[str]) -> dict[RequirementLine, str]:
+def caveats_of(plan: RequirementsPlan, variables: Collection[str]) -> dict[RequirementLine, str]:
     has_index = any(line.option in pip_config.SOURCES for line in plan.lines)
-    return {line: text for line in plan.lines if (text := doubts.about(line, variables, has_index=has_index))}
+    return {line: text for line in plan.lines if (text := local_lines.about(line, variables, has_index=has_index))}
 
 
 def explain(plan: RequirementsPlan, output: str, python: str, variables: Collection[str]) -> list[str]:
     """The lines that the tool has blamed, and then others that are likely to fail next."""
-    text, known = " ".join(output.split()), doubted(plan, variables)
+    text, known = " ".join(output.split()), caveats_of(plan, variables)
     names = {*_BLAMED.findall(text), *re.findall(r"you require ([\w.-]+)", text)}
     if "subprocess-exited-with-error" in text and not names:
         names = {*re.findall(r"(?:Collecting|Obtaining) ([\w.-]+)", text)[-1:]}
@@ -58,7 +58,7 @@ def explain(plan: RequirementsPlan, output: str, python: str, variables: Collect
     blamed.sort(key=lambda line: line.is_constraint)
     cause = _cause(plan, text, python)
     found = [f"{line}: {known.get(line) or cause or 'it could not be installed'}" for line in blamed]
-    others = [f"{line}: {doubt}" for line, doubt in known.items() if line not in blamed]
+    others = [f"{line}: {caveat}" for line, caveat in known.items() if line not in blamed]
     return (found or ([cause] if cause else [])) + others
 
 

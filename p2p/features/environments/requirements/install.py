@@ -21,7 +21,7 @@ def main() -> int:
     try:
         chosen = plan.make(file, folder, config, own, os.environ)
         if missing := failures.missing_paths(chosen):
-            others = [f"{line}: {doubt}" for line, doubt in failures.doubted(chosen, os.environ).items()]
+            others = [f"{line}: {caveat}" for line, caveat in failures.caveats_of(chosen, os.environ).items()]
             raise CannotInstall(*missing, *others)
         for warning in dead_indexes.leave_out(chosen, os.environ):
             _warn(warning)

@@ -23,11 +23,11 @@ from p2p.features.experiments.metrics.best_files import BestFiles, Replaced
 from p2p.features.experiments.metrics.curve_file import CurveFile, Drawn
 from p2p.features.experiments.metrics.endings import Endings, final_value
 from p2p.features.experiments.metrics.file_sources import RestoredSamples
-from p2p.features.experiments.metrics.history import History, SavedMetric, plain
 from p2p.features.experiments.metrics.metric import AttemptStart, Metric
 from p2p.features.experiments.metrics.own_reports import OwnReports
 from p2p.features.experiments.metrics.patterns import Matcher, Patterns
-from p2p.features.experiments.metrics.series import MetricSeries, Point
+from p2p.features.experiments.metrics.points import MetricPoints, Point
+from p2p.features.experiments.metrics.saved_values import History, SavedMetric, plain
 from p2p.features.experiments.metrics.source import MetricSource, UnreadableSource
 from p2p.system.job_user import acting, as_node
 from p2p.worker.attempt.local_job import LocalJob
@@ -66,7 +66,7 @@ class MetricCollector:
         self._metrics = {name: Metric(name, Patterns.kind) for name in map(job.mask.text, patterns)}
         if text := job.spec.stop_early:  # it always has a place, and every report up to the last rung
             name = halving.parse(text).objective.metric
-            self._metrics.setdefault(name, Metric(name)).own = MetricSeries(head=halving.MOST_REPORTS)
+            self._metrics.setdefault(name, Metric(name)).own = MetricPoints(head=halving.MOST_REPORTS)
         for name, saved in (history or {}).items():
             metric = self._metrics.setdefault(name, Metric(name))
             metric.saved, metric.is_drawn = saved, saved.is_drawn
@@ -279,14 +279,14 @@ class MetricCollector:
         judges = self._judges()
         if not judges:
             return self.best.suspect
-        if not all(metric.values(self._start).doubts.overwritten for metric in judges):
+        if not all(metric.values(self._start).caveats.overwritten for metric in judges):
             return None
         return self.best.replaced or self.best.suspect
 
     def _judges(self) -> list[Metric]:
         """The metrics by which the program may choose its best model. A training loss falls anyway."""
         judges = [metric for metric in self._metrics.values() if metric.judges_models]
-        judges = [m for m in judges if m.own.count or (m.saved is not None and m.saved.doubts.overwritten)]
+        judges = [m for m in judges if m.own.count or (m.saved is not None and m.saved.caveats.overwritten)]
         return [metric for metric in judges if metric.is_held_out] or judges
 
     def _about_best(self) -> list[JobWarning]:
@@ -297,7 +297,7 @@ class MetricCollector:
         fields: dict[str, str] = {}
         why = "and may be worse now, because some programs forget their best score"
         if (judges := self._judges()) and (judges[0].is_held_out or self.best.suspect):
-            best = judges[0].values(self._start).doubts.overwritten[0]
+            best = judges[0].values(self._start).caveats.overwritten[0]
             fields, why = {"metric": judges[0].name}, f"although {judges[0].name!r} did not improve on {best:g}"
         option = " --checkpoints" if lost.path.startswith(CHECKPOINTS + b"/") else ""
         fetch = f"p2pctl fetch{option} --attempt {lost.attempt} {self._job.id}"

@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from coordination.reads.experiments.curves import MOST_NUMBERS
-from p2p.features.experiments.metrics.series import MOST_POINTS, Point
+from p2p.features.experiments.metrics.points import MOST_POINTS, Point
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.report_file import FLAGS
 

@@ -9,10 +9,10 @@ from typing import NamedTuple
 from coordination.jobs.experiments import direction
 from coordination.jobs.experiments.metric_summary import Extent
 from coordination.reads.experiments.results import HELD_OUT
-from p2p.features.experiments.metrics import history
-from p2p.features.experiments.metrics.history import ContinuedMetric, SavedMetric
+from p2p.features.experiments.metrics import saved_values
 from p2p.features.experiments.metrics.patterns import Patterns
-from p2p.features.experiments.metrics.series import MetricSeries, Point, extent_of, thinned
+from p2p.features.experiments.metrics.points import MetricPoints, Point, extent_of, thinned
+from p2p.features.experiments.metrics.saved_values import ContinuedMetric, SavedMetric
 
 STARTS_LATE = "the values of an earlier attempt are missing"
 
@@ -35,7 +35,7 @@ class Metric:
 
     name: str
     kind: str = ""
-    own: MetricSeries = field(default_factory=MetricSeries)
+    own: MetricPoints = field(default_factory=MetricPoints)
     saved: SavedMetric | None = None
     is_drawn: bool = True
     _cached: tuple[tuple[int, AttemptStart], ContinuedMetric, Extent | None] | None = None
@@ -61,17 +61,17 @@ class Metric:
         """Without steps, only the files show whether the program has resumed."""
         if self.saved is None or (start.replaced_unread and self.saved.axis is None):
             return ContinuedMetric(list(self.own.points))
-        values = history.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
-        overwritten = values.doubts.overwritten
+        values = saved_values.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
+        overwritten = values.caveats.overwritten
         if start.replaced_best_at and self.judges_models and (best := self._unbeaten(values)) is not None:
             # A value that may be from lost work had a model only if that was saved after it.
             is_lost_work = (
-                best.value in values.doubts.kept and best.since > start.replaced_best_at + history.TICK_SECONDS
+                best.value in values.caveats.kept and best.since > start.replaced_best_at + saved_values.TICK_SECONDS
             )
             overwritten = overwritten if is_lost_work else (best.value,)
         if overwritten and (best := self._best(values.points)) is not None and best.value not in overwritten:
             overwritten = ()  # a later attempt has found a better model
-        return values._replace(doubts=values.doubts._replace(overwritten=overwritten))
+        return values._replace(caveats=values.caveats._replace(overwritten=overwritten))
 
     @property
     def judges_models(self) -> bool:
@@ -99,13 +99,13 @@ class Metric:
         return (max if is_rising else min)(finite, key=lambda point: point.value, default=None)
 
     def _extent(self, values: ContinuedMetric, start: AttemptStart) -> Extent:
-        extent = replace(extent_of(values.points), incomplete=values.doubts.in_words(values.points))
+        extent = replace(extent_of(values.points), incomplete=values.caveats.in_words(values.points))
         if self.saved is not None or not start.is_retry or start.replaced_unread:
             return extent
         if self.axis is None:
             follows = 0.0 if start.has_checkpoint and not start.has_history else math.nan
         else:
-            interval = history.usual_interval([], values.points)
+            interval = saved_values.usual_interval([], values.points)
             follows = step - 1.5 * interval if (step := values.points[0].step) > 1.5 * interval else math.nan
         return extent if math.isnan(follows) else replace(extent, incomplete=STARTS_LATE, follows=follows)
 
@@ -117,5 +117,5 @@ class Metric:
         if self.saved is not None and not self.own.count:
             return self.saved
         why = incomplete or (extent.incomplete if extent.follows is not None else "")
-        doubts = values.doubting(why).doubts
-        return SavedMetric(thinned(values.points, self.own.head), self.axis, saved_at, doubts, self.is_drawn)
+        caveats = values.with_caveats(why).caveats
+        return SavedMetric(thinned(values.points, self.own.head), self.axis, saved_at, caveats, self.is_drawn)

@@ -19,8 +19,8 @@ from p2p.features.interactive.client import keyboard
 from p2p.features.interactive.client.connection import InteractiveConnection, connect, is_temporary
 from p2p.system.errors import CliError
 from p2p.system.tasks import cancel_all, spawn
-from p2p.worker.steps import wire
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import wire
+from p2p.worker.task_hosting.wire import Message
 
 REATTACH_SILENCE = 5 * protocol.ALIVE_SECONDS
 COMMAND_SILENCE = 120.0  # giving up hangs the command up, so this outlasts a short network outage
@@ -193,7 +193,7 @@ class _Console:
 
 async def _messages(connection: InteractiveConnection, silence: float) -> AsyncGenerator[tuple[Message, bytes], None]:
     """Ends when the connection closes or is silent."""
-    decoder = wire.StepDecoder()
+    decoder = wire.MessageDecoder()
     while data := await _read(connection, silence):
         for message in decoder.feed(data):
             yield message

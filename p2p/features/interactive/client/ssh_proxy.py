@@ -22,7 +22,7 @@ INPUT, OUTPUT = 0, 1
 async def relay(client: CliClient, job: str, rank: int | None) -> None:
     """Returns when either side closes. Raises CliError."""
     if sys.platform == "linux":
-        from p2p.worker.steps.pipes import enlarge
+        from p2p.worker.task_hosting.pipes import enlarge
 
         enlarge(INPUT)
         enlarge(OUTPUT)

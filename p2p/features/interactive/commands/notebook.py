@@ -29,7 +29,7 @@ from p2p.features.interactive import protocol
 from p2p.features.interactive.client.connection import connect
 from p2p.features.interactive.commands import sessions
 from p2p.system.errors import CliError, CommandFailed
-from p2p.worker.steps import wire
+from p2p.worker.task_hosting import wire
 
 app = typer.Typer()
 USUAL_PORT = 8888
@@ -125,7 +125,7 @@ def _address(client: CliClient, id: str) -> JsonObject | None:
 
 async def _output(client: CliClient, id: str, argv: list[str]) -> bytes:
     """The standard output of a command in the job."""
-    output, decoder = b"", wire.StepDecoder()
+    output, decoder = b"", wire.MessageDecoder()
     async with connect(client, id, protocol.COMMAND) as connection:
         await connection.write(wire.encode({"op": "start", "argv": argv, "terminal": None}))
         while received := await connection.read():

@@ -15,8 +15,8 @@ from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import host_folder, peer_of
 from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all, in_thread
-from p2p.worker.steps import wire
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import wire
+from p2p.worker.task_hosting.wire import Message
 
 ATTACH_SECONDS = 30.0  # for the main process of a job that has just started to listen
 RETRY_SECONDS = 0.05

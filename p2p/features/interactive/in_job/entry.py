@@ -19,7 +19,7 @@ from pathlib import Path
 from p2p.runner.address import CONNECTED
 from p2p.runner.containers.channel import address
 from p2p.runner.linux.processes import children, peer_of
-from p2p.worker.steps import processes
+from p2p.worker.task_hosting import processes
 
 INPUT_FILE = ".last-input"  # in the job's folder
 LEFTOVER_SECONDS = 1.0  # between two checks for descendants

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 
 from p2p.features.interactive.in_job import entry, terminals
-from p2p.worker.steps import processes
+from p2p.worker.task_hosting import processes
 
 USAGE = "usage: p2p-interactive shell [COMMAND...] | notebook | address\n"
 

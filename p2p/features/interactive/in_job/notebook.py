@@ -29,7 +29,7 @@ from p2p.runner.linux.processes import initial_environment
 from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all, in_thread
 from p2p.worker.folders.folder_layout import JUPYTER
-from p2p.worker.steps import pipes, processes
+from p2p.worker.task_hosting import pipes, processes
 
 HOST = "127.0.0.1"
 ADDRESS = "address.json"  # exists once the server responds

@@ -17,7 +17,7 @@ from pathlib import Path
 from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import initial_environment, signal_group
 from p2p.system.exit_codes import of_failed_start
-from p2p.worker.steps import pipes, processes
+from p2p.worker.task_hosting import pipes, processes
 
 _TERMINFO = ("/etc/terminfo", "/lib/terminfo", "/usr/share/terminfo", "/usr/lib/terminfo")
 _NO_LOGIN = ("nologin", "false")

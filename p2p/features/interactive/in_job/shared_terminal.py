@@ -21,8 +21,8 @@ from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import host_folder, peer_of
 from p2p.system.exit_codes import TERMINATED, as_shell
 from p2p.system.tasks import cancel_all, in_thread, spawn
-from p2p.worker.steps import wire
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import wire
+from p2p.worker.task_hosting.wire import Message
 
 SCROLLBACK_BYTES = 1 << 20
 STALL_SECONDS = 15.0  # a client that reads nothing for this long is disconnected, so that the command can continue

@@ -35,9 +35,9 @@ from p2p.runner.linux.processes import die_of
 from p2p.runner.masking import mask_of_job
 from p2p.system.exit_codes import TERMINATED
 from p2p.system.tasks import in_thread, wait_for_event
-from p2p.worker.steps import pipes, processes, wire
-from p2p.worker.steps.host import Send, TaskHost
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import pipes, processes, wire
+from p2p.worker.task_hosting.host import Send, TaskHost
+from p2p.worker.task_hosting.wire import Message
 
 PORTS = range(30_000, 32_000)  # for MASTER_PORT: below those that nodes reserve for gangs, and the ephemeral ones
 # When another node stops or disconnects, the queue normally stops the whole job and retries it. Until then its tasks

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-from p2p.worker.steps import wire
+from p2p.worker.task_hosting import wire
 
 VARIABLE = "P2P_STEP_SOCKET"  # the socket's name, which starts with `PREFIX`
 PREFIX = "p2p-steps-"

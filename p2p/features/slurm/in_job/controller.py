@@ -2,8 +2,8 @@
 
 A client sends ``job`` and gets the job's description. It then sends ``step`` with an `allocation.StepRequest`, and gets
 ``refused`` or ``granted``, with one ``busy`` before that if it has to wait. All later messages are those of
-`p2p.worker.steps.wire`, with the position of their ``node`` in place of ``group``. Closing the connection kills the
-step.
+`p2p.worker.task_hosting.wire`, with the position of their ``node`` in place of ``group``. Closing the connection kills
+the step.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 
 from p2p.features.slurm.in_job.allocation import Impossible, StepAllocator, StepRequest
-from p2p.worker.steps import wire
-from p2p.worker.steps.host import Send
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import wire
+from p2p.worker.task_hosting.host import Send
+from p2p.worker.task_hosting.wire import Message
 
 
 @dataclass(slots=True, eq=False)

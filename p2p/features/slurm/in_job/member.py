@@ -16,9 +16,9 @@ from p2p.features.engines.job import EngineMember, member_of
 from p2p.features.slurm.in_job import control, job_variables
 from p2p.runner.linux.processes import peer_of
 from p2p.system.exit_codes import TERMINATED
-from p2p.worker.steps import processes, wire
-from p2p.worker.steps.host import TaskHost
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import processes, wire
+from p2p.worker.task_hosting.host import TaskHost
+from p2p.worker.task_hosting.wire import Message
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 FLUSH_SECONDS = 2.0  # for the last messages to the first node

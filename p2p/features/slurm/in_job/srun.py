@@ -21,8 +21,8 @@ from p2p.features.slurm.in_job.log_files import write_all
 from p2p.features.slurm.in_job.srun_options import StepOptions
 from p2p.features.slurm.in_job.task_streams import Inputs, TaskOutputs
 from p2p.system.exit_codes import as_shell
-from p2p.worker.steps import wire
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import wire
+from p2p.worker.task_hosting.wire import Message
 
 FORWARDED = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGINT)
 ENDING = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)  # forwarded, and followed by SIGKILL after the grace period

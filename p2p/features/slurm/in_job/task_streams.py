@@ -15,7 +15,7 @@ from p2p.features.slurm.in_job import file_names
 from p2p.features.slurm.in_job.getopt import InvalidOption
 from p2p.features.slurm.in_job.log_files import LogFile, write_all
 from p2p.features.slurm.in_job.srun_options import StepOptions
-from p2p.worker.steps.wire import CHUNK_BYTES, Message
+from p2p.worker.task_hosting.wire import CHUNK_BYTES, Message
 
 Write = Callable[[bytes], None]
 Tasks = Mapping[int, Mapping[str, str]]  # the environment of each task

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from p2p.features.slurm.in_job import lists
 from p2p.features.slurm.in_job.allocation import NodeShare, in_turn
 from p2p.features.slurm.in_job.srun_options import StepOptions
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting.wire import Message
 
 _NODE_OWNED = ("CUDA_VISIBLE_DEVICES", "P2P_GPU_INDEXES", "SLURM_GPUS_ON_NODE", "SLURM_STEP_GPUS")
 _SHOWN = ("cpus-per-task", "ntasks-per-node", "gpus", "gpus-per-node", "gpus-per-task", "ntasks-per-gpu")

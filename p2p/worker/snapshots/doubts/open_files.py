@@ -41,8 +41,8 @@ class OpenFiles:
         self.streams |= {names.series_of(path) for path, file in files.items() if self._stays(path, file, now)}
         self.saving = {path: file.size for path, file in files.items() if not self.is_stream(path)}
 
-    def note_snapshot(self, changed_series: Iterable[bytes]) -> None:
-        self._saved.update(series for series in changed_series if series not in self._since)
+    def note_snapshot(self, changed_sequences: Iterable[bytes]) -> None:
+        self._saved.update(series for series in changed_sequences if series not in self._since)
         self.streams &= self._since.keys()
 
     def is_stream(self, path: bytes) -> bool:

@@ -43,7 +43,7 @@ class PathChange(NamedTuple):
 
 
 @dataclass(slots=True)
-class FileSeries:
+class FileSequence:
     """The files that share one name pattern."""
 
     pattern: bytes
@@ -103,25 +103,25 @@ class SaveRhythm:
     def __init__(self, started: float, *, is_followed: bool = False) -> None:
         self._started, self._longest_quiet = started, FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS
         self._least_quiet = FIRST_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS  # see `taken`
-        self._series: dict[bytes, FileSeries] = {}
+        self._series: dict[bytes, FileSequence] = {}
         self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a series last appeared
-        self.changed: dict[bytes, FileSeries] = {}
+        self.changed: dict[bytes, FileSequence] = {}
         self._changed_since = started
 
     def paths(self) -> Iterator[bytes]:
         """The paths that differ from the last snapshot."""
         return (path for series in self.changed.values() for path in series.paths)
 
-    def saves(self) -> list[FileSeries]:
+    def saves(self) -> list[FileSequence]:
         """The series of files that have ever changed, without status files if there are others."""
         files = [series for series in self._series.values() if not series.is_directory]
         return [series for series in files if not series.is_rapid] or files
 
-    def pending_saves(self, streams: Set[bytes]) -> list[FileSeries]:
+    def pending_saves(self, streams: Set[bytes]) -> list[FileSequence]:
         """The changed series, without those that change all the time."""
         return [series for series in self.changed.values() if not (series.is_rapid or series.pattern in streams)]
 
-    def unsettled(self, at: float) -> list[FileSeries]:
+    def unsettled(self, at: float) -> list[FileSequence]:
         return [series for series in self.changed.values() if series.settles_at > at]
 
     def is_settled(self, at: float, streams: Set[bytes] = frozenset()) -> bool:
@@ -167,7 +167,7 @@ class SaveRhythm:
                 series.pause, series.inner_pause, series.since = series.inner_pause, 0.0, now
                 series.revisions, series.has_repeated = series.revisions + 1, True
 
-    def _add(self, pattern: bytes, change: PathChange) -> FileSeries:
+    def _add(self, pattern: bytes, change: PathChange) -> FileSequence:
         """The time before a first save includes the program's start, so half of it is taken as the pause. Where new
         names keep appearing, it is the time since the previous one."""
         kind = (names.parent_of(pattern), names.suffix(pattern))
@@ -177,7 +177,7 @@ class SaveRhythm:
         if before is not None and (is_overdue or change.at - self._oldest_change(change.at) >= pause):
             pause = min(pause, change.at - before)
         self._newcomers[kind] = change.at
-        series = FileSeries(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
+        series = FileSequence(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
         self._series[pattern] = series
         series.paths.add(change.path)
         return series
@@ -186,7 +186,7 @@ class SaveRhythm:
         return next((series.last for series in self.changed.values()), default)
 
     @staticmethod
-    def _note(series: FileSeries, change: PathChange, pause: float, *, is_measured: bool) -> None:
+    def _note(series: FileSequence, change: PathChange, pause: float, *, is_measured: bool) -> None:
         if not series.paths:
             series.pause, series.inner_pause, series.since = pause, 0.0, change.at
         else:
@@ -219,7 +219,7 @@ class SaveRhythm:
 
     def missing_partner(
         self, streams: Set[bytes] = frozenset(), *, after_crash: bool
-    ) -> tuple[FileSeries, bytes] | None:
+    ) -> tuple[FileSequence, bytes] | None:
         """A series that has changed, and one that has not although it always changed with it, like the optimizer's
         state with the model's."""
         ignored = self.status_files() | streams
@@ -233,7 +233,7 @@ class SaveRhythm:
                     return series, partner
         return None
 
-    def _belong_together(self, series: FileSeries, partner: bytes, *, after_crash: bool) -> bool:
+    def _belong_together(self, series: FileSequence, partner: bytes, *, after_crash: bool) -> bool:
         """A best model has a rhythm of its own. A partner from only one snapshot must have followed closely."""
         if partner.count(b"best") != series.pattern.count(b"best"):
             return False

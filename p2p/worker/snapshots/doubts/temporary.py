@@ -85,7 +85,7 @@ def _is_rotated_save(evidence: SaveEvidence, path: bytes, files: Collection[byte
     growth = evidence.growth
     if not files or not all(growth.is_rotated(file) and not _is_unfinished(evidence, file) for file in files):
         return False
-    written = growth.changed_series()
+    written = growth.changed_sequences()
     return not names.beside_finished([path], [*written, *map(names.parent_of, written)])
 
 

@@ -137,8 +137,8 @@ class Capture:
         changed = self.sizes.without_holes(changed)
         lendable = lending.lendable(self._places, changed, self.store.loans, is_busy)
         lasting = lendable - self.saves.rewritten
-        has_keeper = self.other_nodes >= self._places.job.nodes  # outside its gang
-        lent = lending.on_local_disks(self._places, lasting) if has_keeper and self.saves.is_repeated else set()
+        has_holder = self.other_nodes >= self._places.job.nodes  # outside its gang
+        lent = lending.on_local_disks(self._places, lasting) if has_holder and self.saves.is_repeated else set()
         lent_if_full = lendable if self.other_nodes else lasting
         self.reusable = [entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp]
         while True:

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.history.steps import TIERS
+from coordination.queue.history.intervals import TIERS
 from tests.support.queues import open_queue
 from tests.support.seeds import seeds
 from tests.unit.coordination.drive import DAY, MINUTE, T0, Queue, dump, new_job

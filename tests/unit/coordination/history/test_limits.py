@@ -4,7 +4,7 @@ from collections import Counter
 
 from coordination.queue import commands as c
 from coordination.queue.history import incidents, moments, subjects
-from coordination.queue.history.steps import HOUR, TIERS
+from coordination.queue.history.intervals import HOUR, TIERS
 from tests.unit.coordination.drive import DAY, MINUTE, new_job
 from tests.unit.coordination.history.recorded import RecordingQueue, populated
 

@@ -12,7 +12,7 @@ from coordination.jobs.kinds import Kind
 from coordination.leader.node_maintenance import AUTOMATIC, FIRST_PAUSE_MS, LACKING_MS
 from coordination.leader.term.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
+from coordination.reads.tries import AttemptRun, Transition, TriedJob, WorkIdentity
 from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, FailureComparison, is_the_nodes_fault
 from coordination.scheduling.fit import GpuOffer, Offer
 from tests.unit.coordination.drive import T0
@@ -200,7 +200,7 @@ async def test_failed_jobs_that_run_longer_elsewhere_count_against_the_node(lead
 @pytest.mark.parametrize(("kinds", "found"), [({"selfplay"}, True), (set[str](), False)])
 def test_success_of_a_kind_with_its_own_command_is_evidence_for_other_seeds(kinds: set[str], found: bool) -> None:
     good, *bad = (WorkIdentity.of(f"j{n}", "selfplay", b'{"command":["play","%d"]}' % n) for n in range(6))
-    steps = (HistoryStep(T0, "failed", 1, "n1", "exit"),)
+    steps = (Transition(T0, "failed", 1, "n1", "exit"),)
     tried = [TriedJob(f"j{n}", work, n, "boom", "{}", steps) for n, work in enumerate(bad)]
     comparison = FailureComparison("n1", tried, made_of_kinds=kinds, others_fail=False, now_ms=T0 + 3)
     evidence = comparison.evidence([AttemptRun("j9", "n2", good, T0 + 1, T0 + 1, T0 + 2)])

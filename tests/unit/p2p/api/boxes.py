@@ -60,7 +60,7 @@ from p2p.raft.effects import Config
 from p2p.system.ids import DiskId, NodeId, Term, voter_id
 from p2p.worker.inputs.url_helpers import Errands
 from p2p.worker.inspection import python_stack
-from p2p.worker.machine.usage_history import UsageHistory
+from p2p.worker.machine.recent_usage import RecentUsage
 from p2p.worker.reports.report_file import ReportFiles
 from tests.support.patience import HUNG
 from tests.support.queues import open_queue
@@ -245,7 +245,7 @@ class Box:
                 term=self.leadership.leader.term, config=Config(self.voters), last_index=queue.state.applied_index
             ),
             applied_index=lambda: queue.state.applied_index,
-            history=UsageHistory(),
+            history=RecentUsage(),
             alerts=alerts.standing,
             copied_alerts=list,
             drift=DriftWatch(settings, self.cluster, self.dispatcher, self.peers, lambda node: False),  # type: ignore[arg-type]

@@ -49,7 +49,7 @@ def report(node: str = "n1", **more: Any) -> SelfReport:
         "voters": NODES,
         "version": "1.0",
         "uptime": 3_600.0,
-        "clock": ClockOffset(ahead=0.01, doubt=0.01),
+        "clock": ClockOffset(ahead=0.01, margin=0.01),
         "disk_free_mb": 90_000,
         "loops": {"JobReaperLoop": LOOP},
         "daemons": {"job_reaper": DaemonFacts(state="running")},
@@ -217,21 +217,21 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     ),
     "too many to visit": (cluster(not_visited=750), "address", WARNING, None, "750 nodes were not checked"),
     "clock far ahead": (
-        cluster(member("n3", says={"clock": ClockOffset(ahead=90.0, doubt=0.2)})),
+        cluster(member("n3", says={"clock": ClockOffset(ahead=90.0, margin=0.2)})),
         "clock",
         PROBLEM,
         "n3",
         "its clock is 90.0 s ahead of the others'; beyond 30 s",
     ),
     "clock a little behind": (
-        cluster(member("n3", says={"clock": ClockOffset(ahead=-5.0, doubt=0.1)})),
+        cluster(member("n3", says={"clock": ClockOffset(ahead=-5.0, margin=0.1)})),
         "clock",
         WARNING,
         "n3",
         "its clock is 5.0 s behind the others'",
     ),
     "the clock here": (
-        cluster(*(member(n, says={"clock": ClockOffset(ahead=-60.0, doubt=0.1)}) for n in NODES)),
+        cluster(*(member(n, says={"clock": ClockOffset(ahead=-60.0, margin=0.1)}) for n in NODES)),
         "clock",
         WARNING,
         None,
@@ -616,10 +616,10 @@ def test_check_without_data_is_not_reported_as_ok() -> None:
 
 
 def test_clock_skew_is_reported_only_beyond_the_measurement_error() -> None:
-    unsure = cluster(member("n3", says={"clock": ClockOffset(ahead=3.0, doubt=1.5)}))
+    unsure = cluster(member("n3", says={"clock": ClockOffset(ahead=3.0, margin=1.5)}))
     assert judge_cluster.clock(unsure) == []
     assert judge_cluster.clock(
-        replace(unsure, members=(member("n3", says={"clock": ClockOffset(ahead=3.0, doubt=0.5)}),))
+        replace(unsure, members=(member("n3", says={"clock": ClockOffset(ahead=3.0, margin=0.5)}),))
     )
 
 

@@ -17,7 +17,7 @@ from p2p.cli.run import afresh, brought_files
 from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.merge import Merge
 from p2p.cli.run.merging import apply, moved_versions
-from p2p.cli.run.merging.steps import RunToMerge
+from p2p.cli.run.merging.actions import RunToMerge
 from p2p.system import portable
 from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.project_manifest import ProjectManifest

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from p2p.deploy import rolling
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.rolling import Refusal, RestartStep, Roll, RollingFacts, next_step
+from p2p.deploy.rolling import Refusal, RestartAction, Roll, RollingFacts, next_step
 from p2p.raft.quorum import majority
 
 NAMES = [f"n{i}" for i in range(1, 8)]
@@ -30,24 +30,24 @@ def facts(voters: str, serving: str, leader: str | None, stopped: str = "") -> R
     ("known", "todo", "step"),
     [
         pytest.param(facts("a b c", "a b c", "a"), "", None, id="nothing-left"),
-        pytest.param(facts("a b c", "a b c", "a"), "a b c", RestartStep("b"), id="a-follower-before-the-leader"),
+        pytest.param(facts("a b c", "a b c", "a"), "a b c", RestartAction("b"), id="a-follower-before-the-leader"),
         pytest.param(
-            facts("a b c", "a b c", "a"), "a", RestartStep("a", hand_over=True), id="the-leader-last-and-handing-over"
+            facts("a b c", "a b c", "a"), "a", RestartAction("a", hand_over=True), id="the-leader-last-and-handing-over"
         ),
-        pytest.param(facts("a b c", "a b c", "b"), "a", RestartStep("a"), id="who-led-before-and-does-not-now"),
-        pytest.param(facts("a b c", "a b c w", "a"), "a b c w", RestartStep("w"), id="without-a-vote-first"),
-        pytest.param(facts("a b c", "a b", "a"), "a b c", RestartStep("c"), id="the-dead-before-all"),
-        pytest.param(facts("a b c", "a b c", "a"), "w b", RestartStep("w"), id="a-dead-worker"),
-        pytest.param(facts("a b c", "a", "a", "c"), "b c", RestartStep("c"), id="the-stopped-before-the-slow"),
-        pytest.param(facts("a b", "a", "a", "b"), "b", RestartStep("b"), id="one-of-two-that-is-stopped"),
+        pytest.param(facts("a b c", "a b c", "b"), "a", RestartAction("a"), id="who-led-before-and-does-not-now"),
+        pytest.param(facts("a b c", "a b c w", "a"), "a b c w", RestartAction("w"), id="without-a-vote-first"),
+        pytest.param(facts("a b c", "a b", "a"), "a b c", RestartAction("c"), id="the-dead-before-all"),
+        pytest.param(facts("a b c", "a b c", "a"), "w b", RestartAction("w"), id="a-dead-worker"),
+        pytest.param(facts("a b c", "a", "a", "c"), "b c", RestartAction("c"), id="the-stopped-before-the-slow"),
+        pytest.param(facts("a b", "a", "a", "b"), "b", RestartAction("b"), id="one-of-two-that-is-stopped"),
         pytest.param(
-            facts("a b c d e", "b c d e", "a"), "a b", RestartStep("b"), id="a-leader-that-is-slow-is-the-last-too"
+            facts("a b c d e", "b c d e", "a"), "a b", RestartAction("b"), id="a-leader-that-is-slow-is-the-last-too"
         ),
-        pytest.param(facts("a", "a w", "a"), "w a", RestartStep("w"), id="a-worker-of-a-lone-voter"),
-        pytest.param(facts("a b c d e", "a b c d", "a"), "b c d", RestartStep("b"), id="five-of-whom-one-is-dead"),
+        pytest.param(facts("a", "a w", "a"), "w a", RestartAction("w"), id="a-worker-of-a-lone-voter"),
+        pytest.param(facts("a b c d e", "a b c d", "a"), "b c d", RestartAction("b"), id="five-of-whom-one-is-dead"),
     ],
 )
-def test_next_step_chooses_the_right_node(known: RollingFacts, todo: str, step: RestartStep | None) -> None:
+def test_next_step_chooses_the_right_node(known: RollingFacts, todo: str, step: RestartAction | None) -> None:
     assert next_step(known, frozenset(todo.split())) == step
 
 
@@ -73,9 +73,9 @@ def test_unsafe_restart_is_rejected_with_a_reason(known: RollingFacts, todo: str
 
 
 def test_accept_pause_applies_only_to_one_or_two_voters() -> None:
-    assert next_step(facts("a", "a", "a"), frozenset("a"), accept_pause=True) == RestartStep("a")
-    assert next_step(facts("a b", "a b", "a"), frozenset("ab"), accept_pause=True) == RestartStep("b")
-    assert next_step(facts("a b", "a b", "a"), frozenset("a"), accept_pause=True) == RestartStep("a", hand_over=True)
+    assert next_step(facts("a", "a", "a"), frozenset("a"), accept_pause=True) == RestartAction("a")
+    assert next_step(facts("a b", "a b", "a"), frozenset("ab"), accept_pause=True) == RestartAction("b")
+    assert next_step(facts("a b", "a b", "a"), frozenset("a"), accept_pause=True) == RestartAction("a", hand_over=True)
     assert isinstance(next_step(facts("a b c", "a b", "a"), frozenset("ab"), accept_pause=True), Refusal)
 
 
@@ -99,7 +99,7 @@ def test_next_step_always_keeps_a_majority_and_restarts_the_leader_last(
 ) -> None:
     now, todo = known
     step = next_step(now, todo)
-    if not isinstance(step, RestartStep):
+    if not isinstance(step, RestartAction):
         assert (step is None) == (not todo)
         return
     assert step.node in todo and now.leader is not None
@@ -137,7 +137,7 @@ def test_rolling_restart_keeps_a_majority_and_finishes_despite_failures(data: st
             others = sorted(voters - dead - {step.node})
             now = RollingFacts(voters=voters, serving=nodes - dead, leader=data.draw(st.sampled_from(others)))
             step = next_step(now, todo)
-            assert isinstance(step, RestartStep | Refusal)
+            assert isinstance(step, RestartAction | Refusal)
             if isinstance(step, Refusal) or step.hand_over:
                 continue
         without = voters - dead - {step.node}
@@ -176,7 +176,7 @@ async def test_new_leader_is_polled_again_before_a_restart_is_rejected(
     tables = [table(a=9_000, b=0, c=0), table(a=9_000, b=9_000, c=0), table(a=9_000, b=9_000, c=9_000)]
     pool.hosts = {name: Ready(name, tables) for name in "abc"}  # type: ignore[misc]
     roll = Roll(pool=pool, todo=frozenset("c"), wait_seconds=1.0)
-    assert await roll._next_step(frozenset("c")) == RestartStep("c")
+    assert await roll._next_step(frozenset("c")) == RestartAction("c")
     pool.hosts = {name: Ready(name, [table(a=9_000, b=0, c=0)]) for name in "abc"}  # type: ignore[misc]
     monkeypatch.setattr(rolling, "SETTLE_SECONDS", 0.05)
     assert isinstance(await roll._next_step(frozenset("c")), Refusal)

@@ -16,10 +16,10 @@ from config.settings import FileSettings
 from coordination.space import node_plan
 from p2p.filestore.freeing import cache_limits
 from p2p.filestore.freeing.cache_limits import CacheLimits
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.freeing.package_caches import PackageCaches
 from p2p.filestore.storing.cache_entries import CacheEntry
-from tests.unit.p2p.filestore.test_keeper import HOUR, KeptStore
+from tests.unit.p2p.filestore.test_cleaner import HOUR, KeptStore
 from tests.unit.p2p.transfer.trees import kept, written
 
 
@@ -32,7 +32,7 @@ class Caches(KeptStore):
         self.in_use, self.knows_jobs = set[str](), True
         packages = PackageCaches([folder / "uv-cache"], folder / "caches", folder / "caches.lock")
         self.limits = CacheLimits(self.store, settings, self.ask, packages=packages, knows_jobs=lambda: self.knows_jobs)
-        self.keeper._free_caches = self.limits.free
+        self.cleaner._free_caches = self.limits.free
         self.store.cached.in_use.append(lambda: self.in_use)
 
     def use(self, name: str, root: str = "") -> str:
@@ -81,11 +81,11 @@ def test_cached_tree_outlasts_the_retention_period_but_gives_way_to_arriving_fil
     _, b, c = map(node.use, "abc")
     node.later = 100 * HOUR
     node.settle()
-    assert node.keeper.tidy() == 0
+    assert node.cleaner.tidy() == 0
     with pytest.raises(NoRoom):
-        node.keeper.make_room(9_000)
+        node.cleaner.make_room(9_000)
     assert len(node.roots()) == 3, "evictions would not have helped"
-    node.keeper.make_room(2_500)
+    node.cleaner.make_room(2_500)
     assert node.roots() == {b, c}
 
 

@@ -11,7 +11,7 @@ import pytest
 from p2p.filestore.fetching import local_parts
 from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.fetching.priorities import Priority
-from p2p.filestore.freeing.keeper import COMING_SECONDS
+from p2p.filestore.freeing.cleaner import COMING_SECONDS
 from p2p.filestore.storing.store import Missing, Store
 from p2p.filestore.untrusted.deposits import Deposit, Proofs
 from p2p.transfer import incoming

@@ -7,11 +7,11 @@ import random
 
 import pytest
 
-from p2p.filestore.freeing import keeper
+from p2p.filestore.freeing import cleaner
 from p2p.filestore.storing import flush
 from p2p.filestore.storing.store import Store
+from tests.unit.p2p.filestore.test_cleaner import HOUR, KeptStore
 from tests.unit.p2p.filestore.test_growth import lines_run
-from tests.unit.p2p.filestore.test_keeper import HOUR, KeptStore
 from tests.unit.p2p.transfer.trees import in_memory
 
 
@@ -70,33 +70,33 @@ def test_changes_are_reported_once_by_their_last_state(tmp_path):
 
 
 def test_large_store_starts_without_a_sweep_and_frees_its_garbage_on_demand(tmp_path, monkeypatch):
-    monkeypatch.setattr(keeper, "FEW_TREES", 1)
+    monkeypatch.setattr(cleaner, "FEW_TREES", 1)
     before = KeptStore(tmp_path)
     roots = [before.add(name) for name in "abc"]
     before.store.drop(roots[0])
     node = KeptStore(tmp_path, room=10_000)
-    node.keeper.tidy()
+    node.cleaner.tidy()
     assert node.store.used_bytes == 3_000
-    node.keeper.make_room(7_500)
+    node.cleaner.make_room(7_500)
     assert node.store.used_bytes == 2_000
 
 
 def test_damaged_list_that_nobody_reads_is_found_within_a_day(tmp_path):
     node = KeptStore(tmp_path)
     node.needed = {node.add("a")}
-    node.keeper.tidy()
+    node.cleaner.tidy()
     next(node.store.folder.glob("trees/*")).write_bytes(b"damaged")
     node.later = 24 * HOUR
-    node.keeper.tidy()
+    node.cleaner.tidy()
     assert node.store.lost == node.needed
 
 
 def test_turn_asks_about_one_page_unless_it_finds_trees_to_delete(tmp_path, monkeypatch):
-    monkeypatch.setattr(keeper, "ASK_AT_ONCE", 4)
+    monkeypatch.setattr(cleaner, "ASK_AT_ONCE", 4)
     node = KeptStore(tmp_path)
     roots = fill(node.store, 20)
     node.needed = set(roots[8:])
     node.later = 25 * HOUR
     node.settle()
-    assert [node.keeper.tidy() for _ in range(3)] == [0, 0, 8]
+    assert [node.cleaner.tidy() for _ in range(3)] == [0, 0, 8]
     assert node.roots() == node.needed

@@ -15,7 +15,7 @@ from p2p.filestore.backup import restore
 from p2p.filestore.backup.archive import BackupArchive, chunk_key
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
-from p2p.filestore.freeing.keeper import PACKED_SECONDS
+from p2p.filestore.freeing.cleaner import PACKED_SECONDS
 from p2p.filestore.storing import objects, shared_folder
 from p2p.filestore.storing import store as store_module
 from p2p.filestore.storing.store import Missing, Store
@@ -23,7 +23,7 @@ from p2p.filestore.storing.unpack import unpack
 from p2p.transfer import packs
 from p2p.transfer.content import digest_of
 from p2p.transfer.sending.scan import Scanned, scan
-from tests.unit.p2p.filestore.test_keeper import KeptStore
+from tests.unit.p2p.filestore.test_cleaner import KeptStore
 from tests.unit.p2p.transfer.trees import bring, kept, look, written
 
 FILES = {f"{n % 3}/{n}": b"content %d" % n for n in range(20)}
@@ -145,13 +145,13 @@ def test_keeper_loosens_old_packs_durably_unless_the_disk_is_nearly_full(
 ) -> None:
     node = KeptStore(tmp_path)
     before = list(receive(node.store, source).objects())
-    node.keeper.loosen()
+    node.cleaner.loosen()
     node.later = PACKED_SECONDS
     with monkeypatch.context() as patch:
         patch.setattr(objects, "SPARE_BYTES", math.inf)
-        node.keeper.loosen()
+        node.cleaner.loosen()
     assert len(files_in(node.store.folder / "packs")) == 3
-    node.keeper.loosen()
+    node.cleaner.loosen()
     assert not files_in(node.store.folder / "packs")
     store = cut_power(node.store, flushed)
     assert store.verify(source.tree.root) and list(store.objects()) == before
@@ -191,7 +191,7 @@ def test_damaged_object_in_a_pack_is_the_only_one_to_be_fetched_again(
             unpack(source.tree, tmp_path / "copy", store.copy_object)
     else:
         finders = {"verify": lambda: store.verify(root), "loosen": lambda: loosen(store)}
-        finders.get(finder, lambda: node.keeper.read_on(1e7))()
+        finders.get(finder, lambda: node.cleaner.read_on(1e7))()
     assert store.lost == {root}
     store = Store(store.folder)  # the damaged object does not come back
     assert store.receive(source.tree).missing_bytes == len(FILES["0/18"])
@@ -218,7 +218,7 @@ def test_copies_in_a_shared_folder_become_the_files_of_their_objects(tmp_path: P
     assert look(folder) == look(tmp_path / "source")
     assert len(files_in(store.folder / "packs")) == 3, "the job does not wait for that"
     inodes = {path: path.stat().st_ino for path in files_in(folder)}
-    node.keeper.loosen()
+    node.cleaner.loosen()
     assert not files_in(store.folder / "packs")
     assert Store(store.folder).shared_folder(source.tree) == folder
     assert {path: path.stat().st_ino for path in files_in(folder)} == inodes

@@ -14,7 +14,7 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
-from p2p.filestore.freeing.keeper import SpaceKeeper
+from p2p.filestore.freeing.cleaner import StoreCleaner
 from p2p.filestore.quota import limit, probe
 from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.filestore.quota.limit import Quota
@@ -141,13 +141,13 @@ def test_loan_on_a_network_volume_lets_the_program_delete_its_folder(volume, tmp
 
 
 def test_learned_limit_deletes_no_results(volume, monkeypatch):
-    keeper = SpaceKeeper(Store(volume.folder / "files"), FileSettings(), set, reserve_bytes=MB)
+    cleaner = StoreCleaner(Store(volume.folder / "files"), FileSettings(), set, reserve_bytes=MB)
     folder = volume.folder / "jobs/a.1"
     folder.mkdir(parents=True)
     (folder / "model").write_bytes(bytes(SIZE // 2))
     volume.fill()
     assert volume.quota.check()
-    assert (keeper.free_bytes(), keeper.report().lacking.bytes) == (0, 0)
+    assert (cleaner.free_bytes(), cleaner.report().lacking.bytes) == (0, 0)
     later = time.time() + 120
     monkeypatch.setattr(time, "time", lambda: later)
     assert JobFolders(folder.parent).prune((), keep=9, hours=9, disk_share=0.2) == 0

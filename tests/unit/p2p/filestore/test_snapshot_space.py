@@ -16,11 +16,11 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.space.node_plan import spare_snapshots
-from p2p.filestore.freeing.keeper import SpaceKeeper
+from p2p.filestore.freeing.cleaner import StoreCleaner
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.transfer.sending.scan import scan
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
-from tests.unit.p2p.filestore.test_keeper import KeptStore
+from tests.unit.p2p.filestore.test_cleaner import KeptStore
 
 
 class FullNode(KeptStore):
@@ -32,8 +32,8 @@ class FullNode(KeptStore):
         self.needed, self.superseded, self.spare = set(self.trees), [], []
         space = SnapshotSpace(self.store, old=self.old, give_up=self.give_up, needed=self.ask)
         settings = FileSettings(disk_share=3_500 / shutil.disk_usage(folder).total)
-        self.keeper = SpaceKeeper(self.store, settings, self.ask, snapshots=space)
-        self.keeper.make_room(1)
+        self.cleaner = StoreCleaner(self.store, settings, self.ask, snapshots=space)
+        self.cleaner.make_room(1)
 
     def old(self):
         self.ask([])
@@ -51,7 +51,7 @@ def node(tmp_path):
 def test_a_dropped_tree_frees_its_space_on_demand_even_without_a_leader(node):
     node.store.drop(node.trees[0])
     node.leads = False
-    node.keeper.make_room(1_000)
+    node.cleaner.make_room(1_000)
     assert node.store.used_bytes == 2_000
 
 
@@ -59,16 +59,16 @@ def test_a_superseded_snapshot_that_the_node_missed_goes_before_a_spare_one(node
     missed, needed_again, spare = node.trees
     node.needed.remove(missed)
     node.superseded, node.spare = [missed, needed_again], [spare]
-    node.keeper.make_room(1_000)
+    node.cleaner.make_room(1_000)
     assert node.roots() == {needed_again, spare}
 
 
 def test_spare_snapshots_give_way_only_as_far_as_that_helps(node):
     node.spare = node.trees[:2]
     with pytest.raises(OSError, match="no room"):
-        node.keeper.make_room(3_000)
+        node.cleaner.make_room(3_000)
     assert node.needed == set(node.trees)
-    node.keeper.make_room(1_000)
+    node.cleaner.make_room(1_000)
     assert node.roots() == node.needed == set(node.trees[1:])
 
 

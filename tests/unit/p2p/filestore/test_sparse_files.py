@@ -14,7 +14,7 @@ from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
 from p2p.filestore.fetching import local_parts
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.storing.loans import Loan
 from p2p.filestore.storing.store import IncomingTree, Store
 from p2p.filestore.storing.unpack import unpack

@@ -12,7 +12,7 @@ from p2p.filestore.presence import PresenceCheck
 from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer import packs
 from p2p.transfer.sending.scan import scan
-from tests.unit.p2p.filestore.test_keeper import HOUR, KeptStore
+from tests.unit.p2p.filestore.test_cleaner import HOUR, KeptStore
 from tests.unit.p2p.filestore.test_packs import receive
 from tests.unit.p2p.transfer.trees import in_memory
 
@@ -50,7 +50,7 @@ def test_periodic_check_finds_the_loss_and_the_tree_can_arrive_again(node, patte
     PresenceCheck(node.store).advance(1.0)
     assert node.store.take_changes() == ([], [TREE.root])
     assert node.store.lost == {TREE.root}
-    node.keeper.tidy()
+    node.cleaner.tidy()
     node.store.add(TREE, CONTENTS, link=False)
     assert Store(node.store.folder).verify(TREE.root)
 
@@ -117,7 +117,7 @@ def test_other_files_of_a_damaged_tree_stay_while_it_is_needed(node, tmp_path):
         node.store.lost.clear()
         node.needed, node.later = needed, node.later + 2 * HOUR
         node.settle()
-        node.keeper.tidy()
+        node.cleaner.tidy()
         node.store.sweep(abandoned_seconds=-1.0)
         assert node.store.has_object(SECOND, len(CONTENTS[SECOND])) == bool(needed)
         assert node.store.lost == needed, "another node may have the file by now"

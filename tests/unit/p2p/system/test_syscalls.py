@@ -140,7 +140,7 @@ def test_all_file_systems_are_flushed_only_without_syncfs(tmp_path: Path, monkey
     flushed = []
     monkeypatch.setattr(os, "sync", lambda: flushed.append(True))
     monkeypatch.setattr(flush, "unwritten_bytes", lambda: 0)
-    flush.sync_all([tmp_path] * (flush.MOST_IN_DOUBT + 1), tmp_path)
+    flush.sync_all([tmp_path] * (flush.MOST_ONE_BY_ONE + 1), tmp_path)
     assert bool(flushed) == (syscalls._libc is not LIBRARIES["working"])
 
 
@@ -148,7 +148,7 @@ def test_failed_flush_is_reported(tmp_path: Path, monkeypatch):
     monkeypatch.setattr(syscalls, "_libc", failing_libc(errno.EIO))
     monkeypatch.setattr(flush, "unwritten_bytes", lambda: 0)
     with pytest.raises(OSError, match=f"Input/output error: '{tmp_path}'"):
-        flush.sync_all([tmp_path] * (flush.MOST_IN_DOUBT + 1), tmp_path)
+        flush.sync_all([tmp_path] * (flush.MOST_ONE_BY_ONE + 1), tmp_path)
 
 
 def test_shared_log_works_when_its_record_cannot_be_created(tmp_path: Path):

@@ -37,14 +37,14 @@ class Site(LeaderWithWorkers):
         super().__init__(path)
         self.loops = {name: TrainingLoop.model_validate(loop) for name, loop in loops.items()}
         self.roots: list[str] = []
-        self.keeper = TrainingLoopRunner(self.dispatcher)
+        self.runner = TrainingLoopRunner(self.dispatcher)
 
     async def lead(self) -> None:
         """Start a new leader, which inherits only the queue."""
         self.dispatcher.end_term()
         self.dispatcher = self.successor()
         self.dispatcher.kinds = Kinds({}, {}, loops=self.loops)
-        self.keeper = TrainingLoopRunner(self.dispatcher)
+        self.runner = TrainingLoopRunner(self.dispatcher)
         await self.dispatcher.begin_term()
         await self.dispatcher.declare_work()
         self.report()
@@ -102,34 +102,34 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
 async def test_each_iteration_continues_from_the_previous_one_until_the_limit(site: Site) -> None:
     roots = []
     for number in range(1, 5):
-        assert await site.keeper.turn() == 2
-        assert await site.keeper.turn() == 0
+        assert await site.runner.turn() == 2
+        assert await site.runner.turn() == 0
         assert site.commands("pending", "waiting") == ["play", f"learn {number}"]
         begun_with = [job["inputs"].get("state", {}).get("root") for job in site.jobs("pending", "waiting")]
         assert begun_with == [roots[-1] if roots else None] * 2
-        assert site.keeper.why["loops/x"].startswith(f"iteration {number} is under way")
+        assert site.runner.why["loops/x"].startswith(f"iteration {number} is under way")
         roots.append(site.run_all(result={"accuracy": number / 10}))
-    assert await site.keeper.turn() == 0
+    assert await site.runner.turn() == 0
     assert [version.root for version in site.versions] == roots[::-1]
     assert site.tags == [
         "iteration-4 accuracy-0.4 done", "iteration-3 accuracy-0.3", "iteration-2 accuracy-0.2",
         "iteration-1 accuracy-0.1",
     ]  # fmt: skip
-    assert site.keeper.why == {"loops/x": "done after iteration 4; accuracy 0.4 of 0.9"}
-    assert (site.keeper.paused, {job["group"] for job in site.jobs()}) == ([], {"loops/x"})
+    assert site.runner.why == {"loops/x": "done after iteration 4; accuracy 0.4 of 0.9"}
+    assert (site.runner.paused, {job["group"] for job in site.jobs()}) == ([], {"loops/x"})
 
 
 async def test_state_has_the_modification_times_of_the_outputs(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_all()
-    await site.keeper.turn()
+    await site.runner.turn()
     assert [version.times for version in site.versions] == ["AAAA"]
 
 
 async def test_loop_stops_when_a_result_reaches_its_target(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_all(result={"accuracy": 0.93})
-    assert await site.keeper.turn() == 0
+    assert await site.runner.turn() == 0
     assert site.tags == ["iteration-1 accuracy-0.93 done"]
 
 
@@ -137,9 +137,9 @@ async def test_only_a_few_versions_are_kept(site: Site) -> None:
     site.loops["x"] = TrainingLoop.model_validate({**LOOP, "until": {}})
     await site.lead()
     for _ in range(KEPT_VERSIONS + 2):
-        await site.keeper.turn()
+        await site.runner.turn()
         site.run_all()
-    await site.keeper.turn()
+    await site.runner.turn()
     assert [version.version for version in site.versions] == [7, 6, 5, 4, 3]
 
 
@@ -160,7 +160,7 @@ async def test_next_leader_continues_the_loop_after_a_failure_at_any_entry(site:
 
         site.propose = once  # type: ignore[method-assign]
         try:
-            await site.keeper.turn()
+            await site.runner.turn()
         except ConnectionError:
             pass
         site.propose = propose  # type: ignore[method-assign]
@@ -184,20 +184,20 @@ async def test_submission_with_an_unknown_outcome_is_retried_idempotently(
         raise OutcomeUnknown("no answer in time")
 
     monkeypatch.setattr(site.dispatcher.submitter, "submit", without_an_answer)
-    assert await site.keeper.turn() == 0
-    assert site.keeper.paused == ["loop x cannot continue: no answer in time"]
+    assert await site.runner.turn() == 0
+    assert site.runner.paused == ["loop x cannot continue: no answer in time"]
     monkeypatch.setattr(site.dispatcher.submitter, "submit", submit)
     site.run_one()
     monkeypatch.setattr(site.reader, "last_of_loop", lambda group: None)
-    assert await site.keeper.turn() == 0
+    assert await site.runner.turn() == 0
     monkeypatch.setattr(site.reader, "last_of_loop", look)
-    assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
+    assert (await site.runner.turn(), site.runner.paused) == (0, [])
     assert site.commands() == ["play", "learn 1"]
 
 
 async def test_state_that_is_stored_late_is_stored_once(site: Site) -> None:
     """The leader missed the outcome of storing the state and checked again before the entry was applied."""
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_all()
     (left,) = site.jobs()[-1]["outputs"]
 
@@ -206,98 +206,98 @@ async def test_state_that_is_stored_late_is_stored_once(site: Site) -> None:
         site.apply(c.PutFiles(site.clock.now, "loops/x", left["root"], 5, 1, "loop", ("iteration-1",), 0, 5))
 
     site.before_reading = late
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
     assert (site.commands("pending", "waiting"), site.tags) == (["play", "learn 2"], ["iteration-1"])
 
 
 async def test_pruned_jobs_are_resubmitted_although_their_key_is_still_stored(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_one(ok=False)
     site.apply(c.Prune(site.clock.now, ("failed", "cancelled", "completed"), site.clock.now + 1, 0, 100))
     assert site.jobs() == []
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
 
 
 async def test_new_leader_waits_for_file_reports(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_all()
     site.roots.clear()
     await site.lead()
-    assert await site.keeper.turn(force=True) == 0
-    assert site.keeper.why["loops/x"].startswith("waits: no node has reported the outputs of job")
-    assert (site.keeper.paused, site.versions) == ([], [])
+    assert await site.runner.turn(force=True) == 0
+    assert site.runner.why["loops/x"].startswith("waits: no node has reported the outputs of job")
+    assert (site.runner.paused, site.versions) == ([], [])
     site.clock.advance(round(REPORTED_SECONDS * 1000))
-    assert await site.keeper.turn() == 0
-    assert "no node has the outputs of job" in site.keeper.paused[0]
-    assert await site.keeper.turn(force=True) == 2
+    assert await site.runner.turn() == 0
+    assert "no node has the outputs of job" in site.runner.paused[0]
+    assert await site.runner.turn(force=True) == 2
 
 
 async def test_loop_waits_for_the_report_of_new_outputs(site: Site) -> None:
     site.clock.advance(round(REPORTED_SECONDS * 1000))
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_all()
     for node in list(site.dispatcher.files.reported):
         site.dispatcher.files.forget(node)
-    assert await site.keeper.turn() == 0
-    assert site.keeper.why["loops/x"].startswith("waits: no node has reported")
+    assert await site.runner.turn() == 0
+    assert site.runner.why["loops/x"].startswith("waits: no node has reported")
 
 
 # -- failures ----------------------------------------------------------------------------------------------------------
 
 
 async def test_a_failed_iteration_pauses_until_it_is_forced(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_one()
     failed = site.run_one(ok=False)
     for _ in range(3):
-        assert await site.keeper.turn() == 0
+        assert await site.runner.turn() == 0
     sentence = f"loop x is paused in iteration 1: {failed} has failed: boom; {REMEDY}"
-    assert site.keeper.paused == [sentence]
+    assert site.runner.paused == [sentence]
     await site.lead()
-    assert await site.keeper.turn() == 0
-    assert site.keeper.paused == [sentence]
-    assert await site.keeper.turn(force=True) == 2
-    assert site.keeper.paused == []
+    assert await site.runner.turn() == 0
+    assert site.runner.paused == [sentence]
+    assert await site.runner.turn(force=True) == 2
+    assert site.runner.paused == []
     site.run_all()
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
     assert site.tags == ["iteration-1"]
 
 
 async def test_loop_with_retry_repeats_an_iteration_after_a_growing_delay_across_leaders(site: Site) -> None:
     site.loops["x"] = TrainingLoop.model_validate({**LOOP, "on_failure": "retry"})
     await site.lead()
-    await site.keeper.turn()
+    await site.runner.turn()
     for delays in ((10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 3_600, 3_600), (10,)):
         for delay in delays:
             site.run_one(ok=False)
             await site.lead()
             site.clock.advance(delay * 1_000 - 1_000)
-            assert await site.keeper.turn() == 0
-            assert "next in 1 s: " in site.keeper.why["loops/x"]
-            assert bool(site.keeper.paused) == (delay >= 160)
+            assert await site.runner.turn() == 0
+            assert "next in 1 s: " in site.runner.why["loops/x"]
+            assert bool(site.runner.paused) == (delay >= 160)
             site.clock.advance(1_000)
-            assert await site.keeper.turn() == 2
+            assert await site.runner.turn() == 2
         site.run_all()
-        assert await site.keeper.turn() == 2
+        assert await site.runner.turn() == 2
     assert site.tags == ["iteration-2", "iteration-1"]
 
 
 @pytest.mark.parametrize("is_applied_before_the_failure", [False, True])
 async def test_changed_definition_repeats_a_failed_iteration_once(site: Site, is_applied_before_the_failure) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     if not is_applied_before_the_failure:
         site.run_one(ok=False)
-        assert await site.keeper.turn() == 0
+        assert await site.runner.turn() == 0
     site.loops["x"] = TrainingLoop.model_validate({"jobs": [{"command": ["fixed"]}], "on_failure": "pause"})
     await site.lead()
     if is_applied_before_the_failure:
         site.run_one(ok=False)
-    assert await site.keeper.turn() == 1
+    assert await site.runner.turn() == 1
     assert site.commands("pending") == ["fixed"]
     site.run_one(ok=False)
     site.clock.advance(86_400_000)
     await site.lead()
-    assert await site.keeper.turn() == 0
+    assert await site.runner.turn() == 0
 
 
 async def test_iteration_of_release_0_5_is_repeated_after_a_later_definition_is_applied(site: Site) -> None:
@@ -306,30 +306,30 @@ async def test_iteration_of_release_0_5_is_repeated_after_a_later_definition_is_
     site.run_one(ok=False)
     for after_ms, added in ((-1_000, 0), (1_000, 2)):
         site.dispatcher.definitions.applied = Applied(1, site.clock.now + after_ms, None, "", {})
-        assert await site.keeper.turn() == added
+        assert await site.runner.turn() == added
 
 
 async def test_retrying_the_last_job_resumes_the_loop(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_one()
     failed = site.run_one(ok=False)
-    await site.keeper.turn()
+    await site.runner.turn()
     await site.dispatcher.operator.retry(failed, key="")
-    assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
+    assert (await site.runner.turn(), site.runner.paused) == (0, [])
     site.run_one()
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
 
 
 async def test_retrying_the_failed_job_restores_its_dependents(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     failed = site.run_one(ok=False)
-    assert await site.keeper.turn() == 0
-    assert f"{failed} has failed: boom" in site.keeper.paused[0]
+    assert await site.runner.turn() == 0
+    assert f"{failed} has failed: boom" in site.runner.paused[0]
     await site.dispatcher.operator.retry(failed, key="")
-    assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
+    assert (await site.runner.turn(), site.runner.paused) == (0, [])
     assert site.commands("pending", "waiting") == ["play", "learn 1"]
     site.run_all()
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
 
 
 async def test_pause_message_names_the_failed_array_member(site: Site) -> None:
@@ -338,39 +338,39 @@ async def test_pause_message_names_the_failed_array_member(site: Site) -> None:
         {**LOOP, "jobs": [{**play, "array": "1-2", "max_attempts": 1}, learn]}
     )
     await site.lead()
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_one()
     failed = site.run_one(ok=False)
     assert failed.endswith(".2")
-    assert await site.keeper.turn() == 0
-    assert f"{failed} has failed: boom; retry it" in site.keeper.paused[0]
+    assert await site.runner.turn() == 0
+    assert f"{failed} has failed: boom; retry it" in site.runner.paused[0]
     await site.dispatcher.operator.retry(failed, key="")
-    assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
+    assert (await site.runner.turn(), site.runner.paused) == (0, [])
     site.run_all()
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
 
 
 async def test_cancelled_job_pauses_the_loop(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_one()
     (learn,) = site.jobs("pending")
     await site.dispatcher.operator.cancel([learn["id"]], "enough", key="")
-    assert await site.keeper.turn() == 0
-    assert f"{learn['id']} has been cancelled: enough" in site.keeper.paused[0]
+    assert await site.runner.turn() == 0
+    assert f"{learn['id']} has been cancelled: enough" in site.runner.paused[0]
 
 
 async def test_last_job_without_outputs_pauses_the_loop(site: Site) -> None:
-    await site.keeper.turn()
+    await site.runner.turn()
     site.run_all(leaves=False)
-    assert await site.keeper.turn() == 0
-    assert "wrote nothing to $P2P_OUTPUT_DIR" in site.keeper.paused[0]
+    assert await site.runner.turn() == 0
+    assert "wrote nothing to $P2P_OUTPUT_DIR" in site.runner.paused[0]
 
 
 async def test_a_loop_that_cannot_be_submitted_stops_no_other(site: Site) -> None:
     site.loops["a"] = TrainingLoop.model_validate({"jobs": [{"kind": "unheard-of"}]})
     await site.lead()
-    assert await site.keeper.turn() == 2
-    (told,) = site.keeper.paused
+    assert await site.runner.turn() == 2
+    (told,) = site.runner.paused
     assert told.startswith("loop a cannot continue: jobs[0].kind: there is no kind 'unheard-of'")
 
 
@@ -379,7 +379,7 @@ async def test_loop_that_is_behind_gets_more_weight(site: Site) -> None:
     await site.lead()
     site.dispatcher.placement._group_weights["loops/z"] = 7.0  # set by the configuration
     site.apply(c.PutFiles(site.clock.now, "loops/x", "f" * 64, 5, 1, "data", ("iteration-2",), 0, 0))
-    await site.keeper.turn()
+    await site.runner.turn()
     weights = site.dispatcher.rounds.planner.shares.weights
     assert (weights["loops/x"] < 1 < weights["loops/y"], weights["loops/z"]) == (True, 7.0)
 
@@ -390,16 +390,16 @@ async def test_loop_that_is_behind_gets_more_weight(site: Site) -> None:
 @pytest.mark.parametrize("moment", ["under way", "done", "done after one iteration"])
 async def test_dropping_the_state_restarts_the_loop(site: Site, moment: str) -> None:
     for _ in range({"under way": 2, "done": 3, "done after one iteration": 0}[moment]):
-        await site.keeper.turn()
+        await site.runner.turn()
         site.run_all()
-    await site.keeper.turn()
+    await site.runner.turn()
     if moment != "under way":
         site.run_all(result={"accuracy": 1})
-        assert await site.keeper.turn() == 0
+        assert await site.runner.turn() == 0
     before = len(site.jobs())
     site.apply(c.DropFiles(site.clock.now, "loops/x", 0))
     for number in (1, 2, 3):
-        assert await site.keeper.turn() == 2
+        assert await site.runner.turn() == 2
         assert site.commands("pending", "waiting") == ["play", f"learn {number}"]
         site.run_all()
     assert len(site.jobs()) == before + 6
@@ -408,7 +408,7 @@ async def test_dropping_the_state_restarts_the_loop(site: Site, moment: str) -> 
 async def test_loop_continues_from_an_uploaded_state(site: Site) -> None:
     root = "f" * 64
     site.apply(c.PutFiles(site.clock.now, "loops/x", root, 5, 1, "data", ("iteration-2",), 0, 0))
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
     assert site.commands() == ["play", "learn 3"]
     assert [job["inputs"]["state"]["root"] for job in site.jobs()] == [root] * 2
 
@@ -416,7 +416,7 @@ async def test_loop_continues_from_an_uploaded_state(site: Site) -> None:
 @pytest.mark.parametrize(("at", "begins_with"), [(1, "put"), (3, "put"), (3, "dropped")])
 async def test_concurrent_manual_change_of_the_state_is_respected(site: Site, at: int, begins_with: str) -> None:
     for _ in range(at):
-        await site.keeper.turn()
+        await site.runner.turn()
         site.run_all()
 
     def meanwhile() -> None:
@@ -427,7 +427,7 @@ async def test_concurrent_manual_change_of_the_state_is_respected(site: Site, at
             site.apply(c.PutFiles(site.clock.now, "loops/x", "f" * 64, 5, 1, "data", (), 0, 0))
 
     site.before_reading = meanwhile
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
     assert site.commands("pending", "waiting") == ["play", "learn 1"]
     begun_with = [job["inputs"].get("state", {}).get("root") for job in site.jobs("pending")]
     assert begun_with == ["f" * 64 if begins_with == "put" else None]
@@ -435,34 +435,34 @@ async def test_concurrent_manual_change_of_the_state_is_respected(site: Site, at
 
 async def test_equal_states_of_two_iterations_are_two_iterations(site: Site) -> None:
     for _ in range(4):
-        assert await site.keeper.turn() == 2
+        assert await site.runner.turn() == 2
         site.run_one()
         site.run_one(root="e" * 64)
-    assert await site.keeper.turn() == 0
+    assert await site.runner.turn() == 0
     assert site.tags == ["iteration-4 done", "iteration-3", "iteration-2", "iteration-1"]
 
 
 async def test_state_rolls_back_like_any_name_and_the_loop_goes_on_from_there(site: Site) -> None:
     roots = []
     for _ in range(3):
-        await site.keeper.turn()
+        await site.runner.turn()
         roots.append(site.run_all())
-    await site.keeper.turn()
+    await site.runner.turn()
     plan = site.apply(c.RollBack(site.clock.now, "loops/x", 1))
     assert (plan["withdrawn"], plan["cancelled_count"]) == (["loops/x@2-3"], 2)
-    assert await site.keeper.turn() == 2
+    assert await site.runner.turn() == 2
     assert [job["inputs"]["state"]["root"] for job in site.jobs("pending", "waiting")] == [roots[0]] * 2
     assert site.commands("waiting") == ["learn 2"]
 
 
 async def test_new_leader_does_not_store_a_state_again_that_was_rolled_back(site: Site) -> None:
     for result in ({}, {"accuracy": 1}):
-        await site.keeper.turn()
+        await site.runner.turn()
         site.run_all(result=result)
-    assert await site.keeper.turn() == 0
+    assert await site.runner.turn() == 0
     site.apply(c.RollBack(site.clock.now, "loops/x", 1))
     await site.lead()
-    assert (await site.keeper.turn(), site.tags) == (2, ["iteration-1"])
+    assert (await site.runner.turn(), site.tags) == (2, ["iteration-1"])
 
 
 # -- the populator -----------------------------------------------------------------------------------------------------
@@ -493,8 +493,8 @@ async def test_loops_run_without_the_packages_of_the_example(site: Site) -> None
 
 async def test_finished_iteration_triggers_on_ready(site: Site) -> None:
     told: list[str] = []
-    site.keeper.on_ready = lambda: told.append("ready")
-    await site.keeper.turn()
+    site.runner.on_ready = lambda: told.append("ready")
+    await site.runner.turn()
     site.run_one()
     await site.turn()
     assert told == []

@@ -92,7 +92,7 @@ async def test_keep_of_the_example_spares_what_users_scheduled_while_its_kinds_w
         await fleet.turn()
         assert [spec["series"]["key"] for spec in fleet.finish_all()] == ["training"]
     await fleet.elect(SHIPPED, enabled=False)
-    await fleet.dispatcher.keeper.run(at_once=True)
+    await fleet.dispatcher.trimmer.run(at_once=True)
     assert fleet.state._db.execute("SELECT count(*) FROM jobs").fetchall() == [(12,)]
 
 

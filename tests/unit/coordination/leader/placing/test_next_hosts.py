@@ -121,7 +121,7 @@ async def test_host_that_fetches_the_files_gets_the_job_although_a_better_one_ha
 async def test_fetch_begins_sooner_if_gossip_has_lost_the_node_too(leader):
     await leader.start("job", "lost")
     await leader.add(box("a"))
-    leader.dispatcher.doubted = lambda: {"lost"}
+    leader.dispatcher.unresponsive = lambda: {"lost"}
     assert await leader.pass_time(SUSPECT // 4, "lost") == {}
     assert await leader.pass_time(SUSPECT // 4) == {"a": ["job"]}
 

@@ -24,7 +24,7 @@ async def by_kind(fleet, *contents):
 
 
 async def by_upload(fleet, *contents):
-    fleet.put("uploads", *contents, keep=await fleet.dispatcher.keeper.usable_keep(2))
+    fleet.put("uploads", *contents, keep=await fleet.dispatcher.trimmer.usable_keep(2))
 
 
 def alerts(fleet):

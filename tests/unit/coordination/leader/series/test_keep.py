@@ -202,6 +202,6 @@ async def test_schedule_of_a_user_is_not_covered_if_it_has_its_own_program(fleet
 async def test_call_that_blocks_the_event_loop_does_not_wait_for_a_task_of_that_loop(fleet):
     await fleet.elect("kinds: {play: {command: [./play], populate: {pending: 2}}}")
     dispatcher = fleet.dispatcher
-    async with dispatcher.keeper._settling, dispatcher.watched_work._declaring:
+    async with dispatcher.trimmer._settling, dispatcher.watched_work._declaring:
         with ThreadPoolExecutor() as elsewhere:
             assert elsewhere.submit(asyncio.run, asyncio.wait_for(fleet.populator.populate(), HUNG)).result() == 2

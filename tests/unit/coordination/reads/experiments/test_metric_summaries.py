@@ -12,7 +12,7 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.experiments.metrics import summaries_between
 from coordination.reads.reader import QueueReader
-from p2p.features.experiments.metrics.series import Point, extent_of
+from p2p.features.experiments.metrics.points import Point, extent_of
 from tests.unit.coordination.drive import Queue, connection, new_job
 
 

@@ -89,7 +89,7 @@ async def test_tree_that_does_not_fit_fails_alone_and_with_its_reason(pair):
         if size_bytes > 5_000:
             raise OSError("no room")
 
-    pair.target.space.keeper.make_room = make_room
+    pair.target.space.cleaner.make_room = make_room
     assert await pair.replicate(pair.new_tree(9_000), pair.new_tree(10)) == [(["a"], 2, ["b: no room"]), BOTH]
 
 

@@ -142,7 +142,7 @@ async def test_full_disk_gives_507_and_the_upload_can_resume(
             told = await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)
             assert (told.status, "no room" in told.detail) == (507, True)
         assert (await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)).body["missing"] == "1-2"
-        only.a.files.space.keeper.make_room = no_room
+        only.a.files.space.cleaner.make_room = no_room
         other = folder_of(tmp_path / "other", c=b"c")
         assert (await expects(only.a, other)).status == 507
 

@@ -14,7 +14,7 @@ from coordination.job_warnings import NOT_COMPARED
 from coordination.jobs.experiments import halving
 from p2p.features.experiments.early_stops import EarlyStops, rungs_of
 from p2p.features.experiments.metric_watch import MetricWatch
-from p2p.features.experiments.metrics.series import Point
+from p2p.features.experiments.metrics.points import Point
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase

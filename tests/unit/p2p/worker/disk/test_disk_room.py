@@ -12,8 +12,8 @@ import pytest
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
 from coordination.space.amounts import Space
+from p2p.filestore.freeing.cleaner import StoreCleaner
 from p2p.filestore.freeing.job_room import JobRoom
-from p2p.filestore.freeing.keeper import SpaceKeeper
 from p2p.filestore.storing.store import Store
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.disk.disk_guard import DiskGuard, FinishedFolders
@@ -33,7 +33,7 @@ async def node(tmp_path, monkeypatch):
     store = Store(tmp_path / "files")
     store.content.used_bytes = 40 * GB
     files = SimpleNamespace(run=asyncio.to_thread, caches=SimpleNamespace(used_bytes=0), store=store)
-    room = JobRoom(store, SpaceKeeper(store, FileSettings(), set), lambda root, but: [], 256 * MB)
+    room = JobRoom(store, StoreCleaner(store, FileSettings(), set), lambda root, but: [], 256 * MB)
     logs = SimpleNamespace(load=lambda: asyncio.sleep(0), unstored=())
     allocations = Allocations("n1", Offer(node="n1"), folder.parent, 4)
     running = asyncio.create_task(DiskGuard(files, room, allocations, logs).run())

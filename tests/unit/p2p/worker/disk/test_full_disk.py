@@ -14,8 +14,8 @@ from coordination.alert_catalogue import as_alerts
 from coordination.scheduling.fit import Offer
 from coordination.space.amounts import Space
 from coordination.space.node_plan import free_for_jobs
+from p2p.filestore.freeing.cleaner import StoreCleaner
 from p2p.filestore.freeing.job_room import JobRoom
-from p2p.filestore.freeing.keeper import SpaceKeeper
 from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
 from p2p.filestore.storing.store import Store
 from p2p.monitoring.alerting.detectors.low_disk import low_disk
@@ -129,7 +129,7 @@ def test_idle_node_does_not_use_the_rest_of_its_quota_for_ballast(node, tmp_path
 
 def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, tmp_path):
     store = Store(tmp_path / "files")
-    room = JobRoom(store, SpaceKeeper(store, FileSettings(), set), lambda root, apart_from: [], 0)
+    room = JobRoom(store, StoreCleaner(store, FileSettings(), set), lambda root, apart_from: [], 0)
     room.finished = FinishedFolders(node, SimpleNamespace(unstored=()))
     for age, name in enumerate("abc", 1):
         (folder := node.attempt_folder(name, 1)).mkdir()
@@ -145,11 +145,11 @@ def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, 
 def test_lack_of_inodes_is_reported_to_the_leader_and_named_in_disk_low(node, tmp_path):
     store = Store(tmp_path / "files")
     kept(store, tmp_path / "games", {str(number): b"%d" % number for number in range(20)})
-    keeper = SpaceKeeper(store, FileSettings(), set)
-    assert not keeper.report().lacking
+    cleaner = StoreCleaner(store, FileSettings(), set)
+    assert not cleaner.report().lacking
     for number in range(os.statvfs(tmp_path).f_favail - 30):
         (node.folder / str(number)).touch()
-    space = keeper.report()
+    space = cleaner.report()
     assert (space.lacking, space.is_full) == (Space(0, 11), True)
     [message] = as_alerts(low_disk("n1", tmp_path, disk_space.measure(tmp_path), 1, leads=True)).values()
     assert "30 inodes are free" in message and "the populator is stopped" in message

@@ -13,8 +13,8 @@ import pytest
 
 from config.settings import FileSettings
 from p2p.filestore.freeing import job_room
+from p2p.filestore.freeing.cleaner import StoreCleaner
 from p2p.filestore.freeing.job_room import JobRoom
-from p2p.filestore.freeing.keeper import SpaceKeeper
 from p2p.filestore.storing.loans import LARGE_BYTES, can_stay_open
 from p2p.filestore.storing.store import Store
 from p2p.transfer.parts import Parts
@@ -65,8 +65,8 @@ class Host:
         monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=self.free(), f_frsize=1, f_flag=0))
         monkeypatch.setattr(job_room, "_is_at", lambda addresses, root: self.other.keeps(root))
         self.store = Store(self.folder / "store")
-        self.keeper = SpaceKeeper(self.store, FileSettings(disk_share=1), set, reserve_bytes=RESERVE)
-        self.room = JobRoom(self.store, self.keeper, lambda root, but: ["n2"] * self.other_nodes, RESERVE)
+        self.cleaner = StoreCleaner(self.store, FileSettings(disk_share=1), set, reserve_bytes=RESERVE)
+        self.room = JobRoom(self.store, self.cleaner, lambda root, but: ["n2"] * self.other_nodes, RESERVE)
         self.run(Attempt(self.folder, store=self.store))
 
     def has_saved_before(self):
@@ -81,7 +81,7 @@ class Host:
 
     def _make_room(self, size):
         self.own.trim(coming=size)
-        self.keeper.make_room(size)
+        self.cleaner.make_room(size)
 
     def free(self):
         used = used_bytes(self.folder)

@@ -10,7 +10,7 @@ import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.filestore.freeing import job_room
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.storing.store import Store
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
@@ -254,7 +254,7 @@ def test_copies_of_other_jobs_leave_room_for_the_next_save(tmp_path, monkeypatch
         host.snapshot()
     assert (host.store.has(replica), host.store.has(only)) == (False, True)
     with pytest.raises(NoRoom, match="running jobs need"):
-        host.keeper.make_room(SAVE)
+        host.cleaner.make_room(SAVE)
 
 
 def test_tree_that_a_running_job_has_used_is_not_left_to_another_node(tmp_path, monkeypatch):

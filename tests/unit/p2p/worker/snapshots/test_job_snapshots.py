@@ -19,7 +19,7 @@ from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.copies import Completion, CopyNode, StorageNodes
 from coordination.scheduling.fit import Offer
 from p2p.filestore.copying.awaited import TreeCopies
-from p2p.filestore.freeing.keeper import NO_ROOM
+from p2p.filestore.freeing.cleaner import NO_ROOM
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store

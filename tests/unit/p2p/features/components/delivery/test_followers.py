@@ -9,7 +9,7 @@ import pytest
 
 from coordination.leader.components.following import FollowerNews
 from p2p.features.components.delivery import followers
-from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.worker.attempt.phases import Phase

@@ -13,19 +13,19 @@ from p2p.loops.base import Loop
 from p2p.system import disk_space
 from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.machine import cgroups
-from p2p.worker.machine.usage_history import INTERVAL_SECONDS, GpuUsageSample, UsageHistory, UsageSample
+from p2p.worker.machine.recent_usage import INTERVAL_SECONDS, GpuUsageSample, RecentUsage, UsageSample
 
 MIB = 1 << 20
 
 
-class NodeHistoryLoop(Loop):
+class UsageSamplingLoop(Loop):
     """Measures in a thread, because that may block. GPU figures come from the sampler, which alone calls the driver."""
 
-    name = "NodeHistoryLoop"
+    name = "UsageSamplingLoop"
 
     def __init__(
         self,
-        history: UsageHistory,
+        history: RecentUsage,
         data_dir: Path,
         *,
         running_jobs: Callable[[], int],

@@ -13,10 +13,11 @@ import pytest
 from coordination.jobs.experiments import metric_summary
 from coordination.reads.experiments.curves import of_job
 from p2p.features.experiments import metric_files, metric_watch
-from p2p.features.experiments.metrics import history, series
-from p2p.features.experiments.metrics.history import SavedMetric
+from p2p.features.experiments.metrics import points as metric_points
+from p2p.features.experiments.metrics import saved_values
 from p2p.features.experiments.metrics.metric import STARTS_LATE, AttemptStart, Metric
-from p2p.features.experiments.metrics.series import MetricSeries, Point
+from p2p.features.experiments.metrics.points import MetricPoints, Point
+from p2p.features.experiments.metrics.saved_values import SavedMetric
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
 from p2p.worker.lifecycle import verdict
@@ -66,11 +67,11 @@ def saved(values, steps=None, *, saved_at=100):
     """The values came at the times 10, 20 and so on, and each was read within a second."""
     pairs = enumerate(zip(steps or range(1, 99), values, strict=False), 1)
     points = [Point(*point, n, n * 10, n * 10 - 1) for n, point in pairs]
-    return history.unpacked(history.packed({"val": SavedMetric(points, steps and "epoch", saved_at)}))["val"]
+    return saved_values.unpacked(saved_values.packed({"val": SavedMetric(points, steps and "epoch", saved_at)}))["val"]
 
 
 def metric(earlier, values, steps=None):
-    own = MetricSeries(axis=steps and "epoch")
+    own = MetricPoints(axis=steps and "epoch")
     for at, value in enumerate(values):
         own.add(steps and steps[at], value, 0, 0)
     return Metric("val", "patterns", own, earlier)
@@ -100,19 +101,19 @@ CASES = {
 def test_attempt_continues_the_saved_values(earlier, values, steps, expected, doubt):
     joined = metric(earlier, values, steps).values(RESUMED)
     assert ([point.value for point in joined.points], joined.restart) == (expected, "")
-    said = joined.doubts.in_words(joined.points)
+    said = joined.caveats.in_words(joined.points)
     assert (doubt in said, bool(said)) == (True, bool(doubt))
 
 
 def test_without_steps_the_values_after_the_checkpoint_that_was_read_are_replaced():
     joined = metric(saved([5, 4, 1], saved_at=31), [3]).values(RESUMED._replace(read_at=21))
     assert [point.value for point in joined.points] == [5, 4, 3]
-    assert "1 is from work that was repeated" in joined.doubts.in_words(joined.points)
+    assert "1 is from work that was repeated" in joined.caveats.in_words(joined.points)
 
 
 def test_name_that_is_not_utf_8_is_stored():
     name = os.fsdecode(b"caf\xe9/loss")
-    assert history.unpacked(history.packed({name: saved([5, 4])})).keys() == {name}
+    assert saved_values.unpacked(saved_values.packed({name: saved([5, 4])})).keys() == {name}
 
 
 def test_values_of_overwritten_files_are_dropped():
@@ -123,8 +124,8 @@ def test_values_of_overwritten_files_are_dropped():
 
 def test_without_steps_or_a_checkpoint_only_repeated_values_show_a_restart():
     again, other = (metric(saved([5, 1, 4]), own).values(RESUMED._replace(has_read=None)) for own in ([5, 1], [6, 2]))
-    assert (len(again.points), again.doubts.incomplete) == (2, "")
-    assert (len(other.points), other.doubts.incomplete) == (5, history.MAY_HAVE_RESTARTED)
+    assert (len(again.points), again.caveats.incomplete) == (2, "")
+    assert (len(other.points), other.caveats.incomplete) == (5, saved_values.MAY_HAVE_RESTARTED)
 
 
 @pytest.mark.parametrize("steps", [[4, 5], None], ids=["steps", "no steps"])
@@ -142,7 +143,7 @@ def test_attempt_that_resumes_without_a_snapshot_is_complete_only_with_the_earli
 def test_best_model_that_is_replaced_without_an_improvement_is_reported(node, value, model, is_lost):  # noqa: F811
     job, contents = (
         node.start(attempt=2, metrics={"val": r"val (\S+)"}),
-        Contents(history=history.packed({"val": saved([5, 1])})),
+        Contents(history=saved_values.packed({"val": saved([5, 1])})),
     )
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
@@ -161,7 +162,7 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
     """The training loss improves all the time."""
     patterns = {"val": r"val (\S+)", "loss": r"loss (\S+)"}
     job = node.start(attempt=2, metrics=patterns)
-    contents = Contents(history=history.packed({"val": saved([5, 1]), "loss": saved([9, 8])}))
+    contents = Contents(history=saved_values.packed({"val": saved([5, 1]), "loss": saved([9, 8])}))
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
     job.resumption.has_read_restored = True
@@ -181,7 +182,7 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
 def test_guessed_direction_does_not_fail_a_job(node, name, fails):  # noqa: F811
     """The values rose before the interruption, but the program may be looking for the lowest."""
     job = node.start(attempt=2, metrics={name: r"val (\S+)"})
-    contents = Contents(history=history.packed({name: saved([2, 5])}))
+    contents = Contents(history=saved_values.packed({name: saved([2, 5])}))
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
     job.resumption.has_read_restored = True
@@ -194,7 +195,7 @@ def test_guessed_direction_does_not_fail_a_job(node, name, fails):  # noqa: F811
 def test_program_that_keeps_its_best_model_at_first_has_not_forgotten_it(node, before, fails):  # noqa: F811
     """It may choose by a metric that the node does not know, or remove the optimizer from that file at its end."""
     job = node.start(attempt=2, metrics={"val": r"val (\S+)"})
-    contents = Contents(history=history.packed({"val": saved([5, 1])}))
+    contents = Contents(history=saved_values.packed({"val": saved([5, 1])}))
 
     def save(name, content, minutes):
         node.write(path := f"outputs/{name}", content)
@@ -215,7 +216,7 @@ def test_program_that_keeps_its_best_model_at_first_has_not_forgotten_it(node, b
 
 def test_long_series_keeps_its_extremes_in_bounded_space(monkeypatch):
     for name, value in {"MOST_POINTS": 40, "STRETCHES": 8, "NEWEST": 5}.items():
-        monkeypatch.setattr(series, name, value)
+        monkeypatch.setattr(metric_points, name, value)
     values, earlier = random.Random(1).sample(range(10_000), 900), None
     for start in range(0, 900, 300):
         joined = metric(earlier, values[start : start + 300], range(start, start + 300))
@@ -258,7 +259,7 @@ def test_summary_says_that_the_last_values_were_not_read(node, monkeypatch):  # 
 )
 def test_without_a_metric_a_best_model_is_reported_if_the_first_save_replaces_it(node, restored, saves, is_warned):  # noqa: F811
     """Each word is a save. They are a minute apart, and a snapshot follows each."""
-    job, contents = node.start(attempt=3, snapshots=[{"attempt": 1}]), Contents(history=history.packed({}))
+    job, contents = node.start(attempt=3, snapshots=[{"attempt": 1}]), Contents(history=saved_values.packed({}))
 
     def save(files, minutes):
         for name in files.split("+"):

@@ -16,13 +16,13 @@ import pytest
 from config.settings import FileSettings
 from coordination.errors import Refused
 from coordination.space.node_plan import YOUNG_SECONDS
-from p2p.filestore.freeing import keeper
+from p2p.filestore.freeing import cleaner
+from p2p.filestore.freeing.cleaner import SETTLED_SECONDS, StoreCleaner
 from p2p.filestore.freeing.job_use import NO_JOBS
-from p2p.filestore.freeing.keeper import SETTLED_SECONDS, SpaceKeeper
 from p2p.filestore.freeing.space import FileSpace
 from p2p.filestore.presence import PresenceCheck
 from p2p.filestore.storing.store import Store
-from p2p.loops.file_keeper import FileKeeperLoop
+from p2p.loops.file_cleaning import FileCleaningLoop
 from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.trees import kept, written
 
@@ -30,7 +30,7 @@ HOUR = 3600.0
 
 
 class KeptStore:
-    """A store and its keeper, with a fake leader and a manual clock. Files may use up to `room` bytes."""
+    """A store and its cleaner, with a fake leader and a manual clock. Files may use up to `room` bytes."""
 
     def __init__(self, folder: Path, *, room: float = 1e9, hours: float = 24) -> None:
         self.folder, self.store = folder, Store(folder / "store")
@@ -38,7 +38,7 @@ class KeptStore:
         self.leads, self.later = True, 0.0
         share = room / shutil.disk_usage(folder).total
         settings = FileSettings(disk_share=share, keep_unused_hours=hours)
-        self.keeper = SpaceKeeper(self.store, settings, self.ask, now=lambda: time.time() + self.later)
+        self.cleaner = StoreCleaner(self.store, settings, self.ask, now=lambda: time.time() + self.later)
 
     def ask(self, roots: Collection[str]) -> set[str]:
         if not self.leads:
@@ -47,7 +47,7 @@ class KeptStore:
 
     def settle(self) -> None:
         """Simulate a leader that has been responding for a while."""
-        self.keeper.tidy()
+        self.cleaner.tidy()
         self.later += SETTLED_SECONDS
 
     def add(self, name: str, size: int = 1_000) -> str:
@@ -63,10 +63,10 @@ def test_unneeded_tree_is_deleted_after_the_retention_period(tmp_path: Path) -> 
     node.needed = {needed}
     node.later = 23 * HOUR
     node.settle()
-    assert node.keeper.tidy() == 0
+    assert node.cleaner.tidy() == 0
     node.later = 25 * HOUR
     node.settle()
-    assert node.keeper.tidy() == 1
+    assert node.cleaner.tidy() == 1
     assert node.roots() == {needed}
     assert unneeded not in node.roots()
     assert node.store.used_bytes == 1_000
@@ -76,9 +76,9 @@ def test_recent_tree_is_kept_even_with_zero_retention(tmp_path: Path) -> None:
     node = KeptStore(tmp_path, room=1_500, hours=0)
     young = node.add("a")
     node.settle()
-    assert node.keeper.tidy() == 0
+    assert node.cleaner.tidy() == 0
     with pytest.raises(OSError, match="within the last hour"):
-        node.keeper.make_room(1_000)
+        node.cleaner.make_room(1_000)
     assert node.roots() == {young}
 
 
@@ -87,16 +87,16 @@ def test_nothing_is_deleted_without_a_leader_or_in_its_first_minute(tmp_path: Pa
     node.add("a")
     node.later, node.leads = 100 * HOUR, False
     with pytest.raises(Refused):
-        node.keeper.tidy()
+        node.cleaner.tidy()
     with pytest.raises(OSError, match="no leader") as refused:
-        node.keeper.make_room(1_000)
+        node.cleaner.make_room(1_000)
     assert refused.value.errno == errno.ENOSPC
     node.leads = True  # undelivered results may still need files
-    assert node.keeper.tidy() == 0
+    assert node.cleaner.tidy() == 0
     with pytest.raises(OSError, match="not yet known"):
-        node.keeper.make_room(1_000)
+        node.cleaner.make_room(1_000)
     node.later += SETTLED_SECONDS
-    assert node.keeper.tidy() == 1
+    assert node.cleaner.tidy() == 1
 
 
 def test_least_recently_used_trees_are_evicted_first(tmp_path: Path) -> None:
@@ -106,12 +106,12 @@ def test_least_recently_used_trees_are_evicted_first(tmp_path: Path) -> None:
     node.needed = {roots[0]}
     node.store.touch(roots[1])
     node.settle()
-    node.keeper.make_room(400)
+    node.cleaner.make_room(400)
     assert node.roots() == set(roots)  # there was enough space
-    node.keeper.make_room(1_000)
+    node.cleaner.make_room(1_000)
     assert node.roots() == {roots[0], roots[1], roots[3]}
     with pytest.raises(OSError, match="4\\.5 MB") as refused:
-        node.keeper.make_room(4_500_000)
+        node.cleaner.make_room(4_500_000)
     assert refused.value.errno == errno.ENOSPC
     assert "no room for 4.5 MB of files on this node: 3,500 bytes are free" in str(refused.value)
     assert roots[0] in node.roots()
@@ -122,7 +122,7 @@ def test_files_over_their_disk_share_are_evicted_early(tmp_path: Path) -> None:
     roots = [node.add(name) for name in "abc"]
     node.later = YOUNG_SECONDS + 60
     node.settle()
-    assert node.keeper.tidy() == 1
+    assert node.cleaner.tidy() == 1
     assert node.roots() == set(roots[1:])
 
 
@@ -130,17 +130,17 @@ def test_space_is_reserved_for_transfers_in_progress(tmp_path: Path) -> None:
     node = KeptStore(tmp_path, room=10_000)
     source = written(tmp_path / "source", {"f": b"f" * 6_000, "g": b"g"})
     arrival = node.store.receive(source.tree)
-    node.keeper.make_room(arrival.missing_bytes)
+    node.cleaner.make_room(arrival.missing_bytes)
     arrival.write(next(number for number in arrival.missing() if arrival.parts[number].length == 1), b"g")
-    node.keeper.make_room(arrival.missing_bytes)  # a resumed transfer is not counted twice
+    node.cleaner.make_room(arrival.missing_bytes)  # a resumed transfer is not counted twice
     with pytest.raises(OSError, match="on their way"):
-        node.keeper.make_room(6_001)
+        node.cleaner.make_room(6_001)
 
 
 def test_scrub_reads_everything_within_a_week_across_restarts_and_finds_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper, "READ_BYTES_PER_SECOND", 1e12)
+    monkeypatch.setattr(cleaner, "READ_BYTES_PER_SECOND", 1e12)
     node = KeptStore(tmp_path)
     roots = [node.add(name) for name in "abcdefgh"]
     bad = node.store.tree(roots[5]).entries[0].object
@@ -149,8 +149,8 @@ def test_scrub_reads_everything_within_a_week_across_restarts_and_finds_corrupti
     read, lost = 0, set[str]()
     for _ in range(8):
         again = KeptStore(tmp_path)  # a restart
-        again.keeper.tidy()
-        read += again.keeper.read_on(7 * 24 * HOUR / 8)
+        again.cleaner.tidy()
+        read += again.cleaner.read_on(7 * 24 * HOUR / 8)
         lost |= again.store.lost
     assert read == 8_000
     assert lost == {roots[5]}
@@ -179,7 +179,7 @@ async def test_loop_queries_the_leader_and_refetches_incomplete_trees(tmp_path: 
         repair_lost=lambda: fetched.extend(node.store.lost),
     )
     files.space = FileSpace(files, NO_JOBS, None, reserve_bytes=0)
-    loop = FileKeeperLoop(files)
+    loop = FileCleaningLoop(files)
     node.store.object_path(node.store.tree(root).entries[0].object).unlink()
     async with asyncio.timeout(HUNG):
         await loop.run_once()
@@ -193,15 +193,15 @@ async def test_loop_queries_the_leader_and_refetches_incomplete_trees(tmp_path: 
         await loop.run_once()
     assert loop.errors == 1
     assert loop.last_error == "Refused: nobody leads"
-    files.space.keeper.make_room(1_000)
+    files.space.cleaner.make_room(1_000)
 
 
 def test_space_is_lacking_only_if_unneeded_trees_cannot_free_it(tmp_path: Path) -> None:
     node = KeptStore(tmp_path, room=3_100)
     node.needed = {node.add(name) for name in "abc"}
-    assert node.keeper.report().lacking.bytes == pytest.approx(210, abs=2)
+    assert node.cleaner.report().lacking.bytes == pytest.approx(210, abs=2)
     with pytest.raises(OSError, match="no room"):
-        node.keeper.make_room(1_000)
-    assert node.keeper.report().lacking.bytes == pytest.approx(900, abs=2)
+        node.cleaner.make_room(1_000)
+    assert node.cleaner.report().lacking.bytes == pytest.approx(900, abs=2)
     node.needed.pop()
-    assert node.keeper.report().lacking.bytes == 0
+    assert node.cleaner.report().lacking.bytes == 0

@@ -1,4 +1,4 @@
-"""A model of `p2p.loops.file_keeper`, which measures a disk and deletes what the real `node_plan` chooses."""
+"""A model of `p2p.loops.file_cleaning`, which measures a disk and deletes what the real `node_plan` chooses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ INTERVAL_SECONDS = 4 * HOUR  # unless it lacks space; a real node tidies every f
 WORKER = WorkerSettings()
 
 
-class Keeper:
+class Cleaner:
     def __init__(self, disks: Disks, disk: Disk) -> None:
         self._disks, self._disk = disks, disk
         self._due_at = 0.0

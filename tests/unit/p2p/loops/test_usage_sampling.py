@@ -10,11 +10,11 @@ from typing import Any
 import psutil
 import pytest
 
-from p2p.loops import node_history
-from p2p.loops.node_history import NodeHistoryLoop
+from p2p.loops import usage_sampling
+from p2p.loops.usage_sampling import UsageSamplingLoop
 from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.machine import cgroups
-from p2p.worker.machine.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUsageSample, UsageHistory, UsageSample
+from p2p.worker.machine.recent_usage import INTERVAL_SECONDS, SAMPLES, GpuUsageSample, RecentUsage, UsageSample
 
 T0 = 1_700_000_000.0
 
@@ -31,15 +31,15 @@ def sample(n: int, **more: Any) -> UsageSample:
     return UsageSample(at=T0 + n * INTERVAL_SECONDS, **{**told, **more})
 
 
-def filled(count: int) -> UsageHistory:
-    history = UsageHistory()
+def filled(count: int) -> RecentUsage:
+    history = RecentUsage()
     for n in range(count):
         history.add(sample(n))
     return history
 
 
 def test_empty_history_has_all_fields() -> None:
-    told = UsageHistory().page("n1", 60)
+    told = RecentUsage().page("n1", 60)
     assert told == {
         "node": "n1", "interval_seconds": 10.0, "at": [], "cpu_percent": [], "memory_used_mb": [], "memory_mb": None,
         "disk_free_mb": [], "running_jobs": [], "gpus": [],
@@ -62,7 +62,7 @@ def test_minutes_are_counted_back_from_the_newest_sample(minutes: int, count: in
 
 
 def test_a_gpu_that_came_and_went_has_gaps() -> None:
-    history = UsageHistory()
+    history = RecentUsage()
     for n, gpus in enumerate(
         [
             {"B": GpuUsageSample("H100", 80_000, 10.0, 100)},
@@ -79,9 +79,9 @@ def test_a_gpu_that_came_and_went_has_gaps() -> None:
     ]  # fmt: skip
 
 
-def loop_of(folder: Path, reading: NodeGpuReading | None = None) -> tuple[NodeHistoryLoop, UsageHistory]:
-    history = UsageHistory()
-    return NodeHistoryLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or NodeGpuReading()), history
+def loop_of(folder: Path, reading: NodeGpuReading | None = None) -> tuple[UsageSamplingLoop, RecentUsage]:
+    history = RecentUsage()
+    return UsageSamplingLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or NodeGpuReading()), history
 
 
 async def test_iteration_samples_this_machine(tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ async def test_sampling_runs_off_the_event_loop(tmp_path: Path, monkeypatch: pyt
 async def test_cgroup_memory_limit_overrides_the_machines_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_history.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
+    monkeypatch.setattr(usage_sampling.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
     loop, history = loop_of(tmp_path)
     await loop.turn()
     assert history.newest is not None

@@ -8,7 +8,7 @@ import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 
-from p2p.worker.steps.wire import CHUNK_BYTES
+from p2p.worker.task_hosting.wire import CHUNK_BYTES
 
 LARGE_BYTES = 512 << 10
 TERMINAL_BYTES = 128 << 10  # more than the kernel buffers for a pseudo-terminal

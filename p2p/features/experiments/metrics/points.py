@@ -31,7 +31,7 @@ class Point(NamedTuple):
 
 
 @dataclass(slots=True)
-class MetricSeries:
+class MetricPoints:
     """`axis` is the name of its step, if it has one. The first `head` points are never thinned."""
 
     head: int = 1

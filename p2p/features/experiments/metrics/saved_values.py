@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.features.experiments.metrics.series import MetricSeries, Point
+from p2p.features.experiments.metrics.points import MetricPoints, Point
 
 NAMES = "surrogatepass"  # a metric may be named after a file whose name is not UTF-8
 VERSION = 1
@@ -25,7 +25,7 @@ MAY_HAVE_RESTARTED = "an attempt may have started again, and without steps the e
 _POINT = struct.Struct("<5d")
 
 
-class Doubts(NamedTuple):
+class Caveats(NamedTuple):
     """`incomplete` is that of a `RunMetric`. The values matter only while they are the lowest or the highest: those
     that were `kept` may be from lost work, and those that were `replaced` may still have their files, and those
     that were `overwritten` have lost theirs."""
@@ -58,7 +58,7 @@ class SavedMetric(NamedTuple):
     points: list[Point]
     axis: str | None
     saved_at: float
-    doubts: Doubts = Doubts()
+    caveats: Caveats = Caveats()
     is_drawn: bool = True  # False for the job's own reports without a step, which are drawn over time
 
     def before(self, at: float) -> int:
@@ -84,17 +84,17 @@ class ContinuedMetric(NamedTuple):
 
     points: list[Point]
     inherited: int = 0
-    doubts: Doubts = Doubts()
+    caveats: Caveats = Caveats()
     restart: str = ""
 
-    def doubting(
+    def with_caveats(
         self, incomplete: str = "", kept: Sequence[Point] = (), replaced: Sequence[Point] = ()
     ) -> ContinuedMetric:
-        known = self.doubts
-        doubts = Doubts(
+        known = self.caveats
+        caveats = Caveats(
             known.incomplete or incomplete, _ends(known.kept, kept), _ends(known.replaced, replaced), known.overwritten
         )
-        return self._replace(doubts=doubts)
+        return self._replace(caveats=caveats)
 
 
 def _ends(known: Sequence[float], points: Sequence[Point]) -> tuple[float, ...]:
@@ -123,9 +123,9 @@ def unpacked(raw: bytes) -> dict[str, SavedMetric]:
         raise ValueError(type(error).__name__) from None
 
 
-def _saved(data: bytes, axis: Any, saved_at: Any, doubts: Any, is_drawn: Any) -> SavedMetric:
+def _saved(data: bytes, axis: Any, saved_at: Any, caveats: Any, is_drawn: Any) -> SavedMetric:
     points = [Point(plain(step), value, int(n), *times) for step, value, n, *times in _POINT.iter_unpack(data)]
-    known = Doubts(str(doubts[0]), *(tuple(map(float, values)) for values in doubts[1:4]))
+    known = Caveats(str(caveats[0]), *(tuple(map(float, values)) for values in caveats[1:4]))
     return SavedMetric(points, None if axis is None else str(axis), float(saved_at), known, bool(is_drawn))
 
 
@@ -134,7 +134,7 @@ def plain(step: float) -> float:
 
 
 def continued(
-    saved: SavedMetric, own: MetricSeries, *, has_read: bool | None = None, read_at: float = 0.0
+    saved: SavedMetric, own: MetricPoints, *, has_read: bool | None = None, read_at: float = 0.0
 ) -> ContinuedMetric:
     """Joins an attempt's `own` values with those of its snapshot. `has_read` is whether it has read a checkpoint, or
     None if that is unknown, usually because the snapshot has none. `read_at` is when that checkpoint was saved."""
@@ -147,17 +147,17 @@ def continued(
         joined = _by_steps(saved, own.points, has_read, resumed_at)
     # A program saves its best model more often than its checkpoint, and may or may not overwrite it afterwards.
     replaced = saved.points[joined.inherited : saved.before(saved.saved_at)] if joined.inherited else []
-    return joined.doubting(replaced=replaced)
+    return joined.with_caveats(replaced=replaced)
 
 
 def _joined(saved: SavedMetric, kept: int, own: Sequence[Point], *, is_counted: bool = False) -> ContinuedMetric:
     before = saved.points[:kept]
     shift = (before[-1].number if before else 0) + 1 - (own[0].number if own else 1)
     after = [Point(n + shift if is_counted else step, value, n + shift, *times) for step, value, n, *times in own]
-    return ContinuedMetric(before + after, kept, saved.doubts if kept else Doubts())
+    return ContinuedMetric(before + after, kept, saved.caveats if kept else Caveats())
 
 
-def _by_values(saved: SavedMetric, own: MetricSeries, has_read: bool | None, resumed_at: float) -> ContinuedMetric:
+def _by_values(saved: SavedMetric, own: MetricPoints, has_read: bool | None, resumed_at: float) -> ContinuedMetric:
     """A deterministic program repeats the values after its checkpoint, or all if it starts again."""
     points, is_counted, sure = saved.points, own.axis is None, saved.before(resumed_at)
     for start in (*(() if has_read else (0,)), *range(len(points) - 1, sure - 1, -1)):
@@ -167,11 +167,11 @@ def _by_values(saved: SavedMetric, own: MetricSeries, has_read: bool | None, res
     kept = saved.not_lost(resumed_at)
     joined = _joined(saved, kept, own.points, is_counted=is_counted)
     if has_read is None:
-        return joined.doubting(MAY_HAVE_RESTARTED)
+        return joined.with_caveats(MAY_HAVE_RESTARTED)
     # Values that were read together have one time. After the last save, only the last of them is likely to be late.
     is_older = resumed_at < saved.saved_at - TICK_SECONDS
     unsure = points[max(sure if is_older else kept - 1, 1) : kept]
-    return joined.doubting(kept=[point for point in unsure if point.at > resumed_at + ROUNDING_SECONDS])
+    return joined.with_caveats(kept=[point for point in unsure if point.at > resumed_at + ROUNDING_SECONDS])
 
 
 def _by_steps(saved: SavedMetric, own: list[Point], has_read: bool | None, resumed_at: float) -> ContinuedMetric:
@@ -190,7 +190,7 @@ def _by_steps(saved: SavedMetric, own: list[Point], has_read: bool | None, resum
     if kept:
         last, first = points[kept - 1].step, own[0].step
         if first - last > 1.5 * usual_interval(points[:kept], own):
-            return joined.doubting(f"the values between {saved.axis} {last:,} and {first:,} were lost")
+            return joined.with_caveats(f"the values between {saved.axis} {last:,} and {first:,} were lost")
     return joined
 
 

@@ -37,7 +37,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.scheduling.space import offered_bytes
 from coordination.space import node_plan
 from coordination.space.amounts import LOW_SHARE, NOTHING, Space, StoreSpace, store_space, total
-from coordination.space.node_plan import DeletionStep
+from coordination.space.node_plan import DeletionStage
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import HeldTree, Store
@@ -73,7 +73,7 @@ class NoRoom(OSError):
         return str(self.strerror)
 
 
-class SpaceKeeper:
+class StoreCleaner:
     """`needed` queries the leader for needed trees, and raises one of `NO_LEADER` without one.
 
     `surplus` queries which of them enough other nodes keep, optionally including named trees. `reserve_bytes` of the
@@ -218,19 +218,19 @@ class SpaceKeeper:
             return "it is not yet known whether others can be deleted"
         return "the others are needed, or were used within the last hour"
 
-    def _carry_out(self, step: DeletionStep, wanted: Space) -> None:
+    def _carry_out(self, step: DeletionStage, wanted: Space) -> None:
         match step:
-            case DeletionStep.SUPERSEDED_SNAPSHOTS:
+            case DeletionStage.SUPERSEDED_SNAPSHOTS:
                 self._free_superseded(wanted)
-            case DeletionStep.INTERRUPTED_TRANSFERS:
+            case DeletionStage.INTERRUPTED_TRANSFERS:
                 self._store.ready.discard()
                 if any(arrival.touched_at < time.time() - COMING_SECONDS for arrival in self._store.arrivals()):
                     self._store.sweep(abandoned_seconds=COMING_SECONDS)
-            case DeletionStep.FINISHED_FOLDERS:
+            case DeletionStage.FINISHED_FOLDERS:
                 self._free_disk(wanted + disk_space.measure(self._store.folder).reserve(self._reserve))
-            case DeletionStep.UNNEEDED_TREES:
+            case DeletionStage.UNNEEDED_TREES:
                 self._drop_until(wanted, chain(self._unneeded(), self._evictable()))
-            case DeletionStep.CACHES:
+            case DeletionStage.CACHES:
                 self._free_caches(lambda: self._lacking(wanted))
 
     def _free_superseded(self, wanted: Space) -> None:

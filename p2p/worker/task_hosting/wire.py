@@ -46,7 +46,7 @@ def send(writer: asyncio.StreamWriter, message: Message, data: bytes = b"") -> N
         writer.write(encode(message, data))
 
 
-class StepDecoder:
+class MessageDecoder:
     """Splits a byte stream into messages."""
 
     def __init__(self) -> None:

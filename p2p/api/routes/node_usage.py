@@ -10,7 +10,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.operation import Json, Relayed, integer, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
-from p2p.worker.machine.usage_history import MINUTES, NodeHistory
+from p2p.worker.machine.recent_usage import MINUTES, NodeHistory
 
 routes = Routes()
 

@@ -7,7 +7,7 @@ import pytest
 
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.kinds import Kinds
-from coordination.leader.definitions import history
+from coordination.leader.definitions import past_definitions
 from coordination.queue import commands as c
 from tests.support.seeds import seeds
 
@@ -20,7 +20,7 @@ def root(number):
 
 async def listed(fleet):
     definitions = fleet.dispatcher.definitions
-    return history.listed(await definitions.versions(), definitions.applied)["versions"]
+    return past_definitions.listed(await definitions.versions(), definitions.applied)["versions"]
 
 
 @seeds(1, in_campaign=3)

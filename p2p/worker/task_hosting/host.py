@@ -13,8 +13,8 @@ import psutil
 
 from p2p.runner import line_buffering
 from p2p.system.tasks import cancel_all
-from p2p.worker.steps import pipes, processes
-from p2p.worker.steps.wire import Message
+from p2p.worker.task_hosting import pipes, processes
+from p2p.worker.task_hosting.wire import Message
 
 Send = Callable[[Message, bytes], None]
 
