@@ -19,16 +19,16 @@ from p2p.loops.archive import ArchiveLoop, LeaderCheck
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.departure import DepartureLoop
 from p2p.loops.file_alerts import FileAlertsLoop
-from p2p.loops.file_cleaning import FileCleaningLoop
 from p2p.loops.file_copies import FileCopiesLoop
+from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
+from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
 from p2p.loops.queue_populator import QueuePopulatorLoop
 from p2p.loops.scheduler import SchedulerLoop
 from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.token_watch import TokenWatchLoop
-from p2p.loops.usage_sampling import UsageSamplingLoop
 from p2p.monitoring.alerting.alert_watch import AlertWatchLoop
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
 from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
@@ -48,7 +48,7 @@ def build(node: NodeParts) -> None:
     repair = RepairLines(lambda: node.cluster.address, node.cluster.capabilities_of)
     _add_queue_loops(node)
     _add_health_monitor(node, repair)
-    history = UsageSamplingLoop(node.history, settings.data_dir, running_jobs=info.running_jobs, gpus=info.gpu_reading)
+    history = NodeHistoryLoop(node.history, settings.data_dir, running_jobs=info.running_jobs, gpus=info.gpu_reading)
     node.add_daemon(DaemonType.NODE_HISTORY, history)
     _add_alert_watch(node, repair)
     _add_file_loops(node)
@@ -166,7 +166,7 @@ def _add_file_loops(node: NodeParts) -> None:
     settings, name, files, dispatcher = node.settings, node.settings.node_id, node.files, node.dispatcher
     expiry = FileExpiry(dispatcher, settings.files.copies)
     node.add_daemon(DaemonType.FILE_REPORT, FileReportLoop(files, node.leadership, name))
-    node.add_daemon(DaemonType.FILE_KEEPER, FileCleaningLoop(files))
+    node.add_daemon(DaemonType.FILE_KEEPER, FileKeeperLoop(files))
     node.add_daemon(DaemonType.FILE_COPIES, FileCopiesLoop(files, dispatcher, node.cluster, name))
     node.add_daemon(DaemonType.FILE_ALERTS, FileAlertsLoop(files, dispatcher, node.alerts, node=name, expiry=expiry))
 

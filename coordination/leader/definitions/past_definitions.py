@@ -36,7 +36,7 @@ class DefinitionVersion(VersionSummary):
     changes_known: Annotated[bool, says("false if it was stored without its changes")]
 
 
-class PastDefinitions(TypedDict):
+class DefinitionHistory(TypedDict):
     """The definitions to which the cluster can return."""
 
     versions: Annotated[list[DefinitionVersion], says("the last ten, newest first")]
@@ -57,7 +57,7 @@ def stored_summary(applied: Applied) -> VersionSummary:
     return cast(VersionSummary, applied.summary or summary_of((), ()))
 
 
-def listed(versions: Sequence[Applied], in_force: Applied | None) -> PastDefinitions:
+def listed(versions: Sequence[Applied], in_force: Applied | None) -> DefinitionHistory:
     return {
         "versions": [
             {

@@ -1,4 +1,4 @@
-"""A ring buffer with the past hour of a node's resource use. `p2p.loops.usage_sampling` takes the samples."""
+"""A ring buffer with the past hour of a node's resource use. `p2p.loops.node_history` takes the samples."""
 
 from __future__ import annotations
 

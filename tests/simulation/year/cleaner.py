@@ -1,4 +1,4 @@
-"""A model of `p2p.loops.file_cleaning`, which measures a disk and deletes what the real `node_plan` chooses."""
+"""A model of `p2p.loops.file_keeper`, which measures a disk and deletes what the real `node_plan` chooses."""
 
 from __future__ import annotations
 

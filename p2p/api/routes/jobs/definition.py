@@ -17,7 +17,7 @@ from coordination.jobs.field_types import Root, StrictModel, Text, Whole
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
 from coordination.leader.definitions import past_definitions
 from coordination.leader.definitions.applying import DefinitionPlan, Revert
-from coordination.leader.definitions.past_definitions import PastDefinitions
+from coordination.leader.definitions.past_definitions import DefinitionHistory
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.bodies import read_model, read_raw
@@ -93,7 +93,7 @@ async def show(request: web.Request) -> web.Response:
 
 @routes.get("/definition/history", Policy(ADMIN))
 @operation("listDefinitions")
-async def versions(request: web.Request) -> Json[PastDefinitions]:
+async def versions(request: web.Request) -> Json[DefinitionHistory]:
     """Lists the last ten applied definitions, with who applied each, when, and what it changed."""
     await context(request).read_point(request)
     definitions = context(request).dispatcher.definitions

@@ -22,7 +22,7 @@ from p2p.filestore.freeing.job_use import NO_JOBS
 from p2p.filestore.freeing.space import FileSpace
 from p2p.filestore.presence import PresenceCheck
 from p2p.filestore.storing.store import Store
-from p2p.loops.file_cleaning import FileCleaningLoop
+from p2p.loops.file_keeper import FileKeeperLoop
 from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.trees import kept, written
 
@@ -179,7 +179,7 @@ async def test_loop_queries_the_leader_and_refetches_incomplete_trees(tmp_path: 
         repair_lost=lambda: fetched.extend(node.store.lost),
     )
     files.space = FileSpace(files, NO_JOBS, None, reserve_bytes=0)
-    loop = FileCleaningLoop(files)
+    loop = FileKeeperLoop(files)
     node.store.object_path(node.store.tree(root).entries[0].object).unlink()
     async with asyncio.timeout(HUNG):
         await loop.run_once()

@@ -18,10 +18,10 @@ from p2p.worker.machine.recent_usage import INTERVAL_SECONDS, GpuUsageSample, Re
 MIB = 1 << 20
 
 
-class UsageSamplingLoop(Loop):
+class NodeHistoryLoop(Loop):
     """Measures in a thread, because that may block. GPU figures come from the sampler, which alone calls the driver."""
 
-    name = "UsageSamplingLoop"
+    name = "NodeHistoryLoop"
 
     def __init__(
         self,

@@ -10,8 +10,8 @@ from typing import Any
 import psutil
 import pytest
 
-from p2p.loops import usage_sampling
-from p2p.loops.usage_sampling import UsageSamplingLoop
+from p2p.loops import node_history
+from p2p.loops.node_history import NodeHistoryLoop
 from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.machine import cgroups
 from p2p.worker.machine.recent_usage import INTERVAL_SECONDS, SAMPLES, GpuUsageSample, RecentUsage, UsageSample
@@ -79,9 +79,9 @@ def test_a_gpu_that_came_and_went_has_gaps() -> None:
     ]  # fmt: skip
 
 
-def loop_of(folder: Path, reading: NodeGpuReading | None = None) -> tuple[UsageSamplingLoop, RecentUsage]:
+def loop_of(folder: Path, reading: NodeGpuReading | None = None) -> tuple[NodeHistoryLoop, RecentUsage]:
     history = RecentUsage()
-    return UsageSamplingLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or NodeGpuReading()), history
+    return NodeHistoryLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or NodeGpuReading()), history
 
 
 async def test_iteration_samples_this_machine(tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ async def test_sampling_runs_off_the_event_loop(tmp_path: Path, monkeypatch: pyt
 async def test_cgroup_memory_limit_overrides_the_machines_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_sampling.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
+    monkeypatch.setattr(node_history.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
     loop, history = loop_of(tmp_path)
     await loop.turn()
     assert history.newest is not None

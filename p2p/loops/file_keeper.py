@@ -13,8 +13,8 @@ INTERVAL_SECONDS = 300.0
 SHORTEST_SECONDS, SECONDS_PER_TREE = 10.0, 0.01
 
 
-class FileCleaningLoop(Loop):
-    name = "FileCleaningLoop"
+class FileKeeperLoop(Loop):
+    name = "FileKeeperLoop"
 
     def __init__(self, files: NodeFiles) -> None:
         super().__init__(INTERVAL_SECONDS, wake=files.space.trim_due)
