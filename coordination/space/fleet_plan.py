@@ -34,7 +34,6 @@ class JobResultTrees(NamedTuple):
     job: FinishedJob
     trees: Sequence[TreeOnNodes]
     keep: int | None = None  # of its kind
-    is_consumed: bool = False  # all its results have gone to later steps, and those have completed
     consumers: Collection[int] = ()  # the numbers of the completed steps that have received any of them
     account: str = ""  # see `quotas.account_of`
     name: str = ""
@@ -42,7 +41,8 @@ class JobResultTrees(NamedTuple):
 
     @property
     def may_go(self) -> bool:
-        return (self.job.is_fetched or self.is_consumed) and not self.job.is_pinned
+        """That a later step has read a result is not enough: an evaluation reads the model that its user wants."""
+        return self.job.is_fetched and not self.job.is_pinned
 
     @property
     def own_trees(self) -> list[TreeOnNodes]:
@@ -98,8 +98,7 @@ def plan(
     short = _too_many([node for node, store in stores.items() if store.lacking], len(stores), copies)
     lacking = {node: stores[node].lacking for node in short}
     deletable = [result for result in results if result.may_go]
-    # A consumed result goes last, because its user has no copy of it.
-    deletable.sort(key=lambda result: (not result.job.is_fetched, result.job.finished_ms, result.job.seq))
+    deletable.sort(key=lambda result: (result.job.finished_ms, result.job.seq))
     full = _too_many([node for node, store in stores.items() if store.is_full], len(stores), copies)
     return FleetPlan(_cover(lacking, deletable), full, _Growth(stores, results, named, copies, now_ms).running_out())
 

@@ -45,7 +45,6 @@ def _result(leader: LeaderCore, stored: StoredResult) -> JobResultTrees:
             for root, size, files, consumers in stored.trees
         ],
         _keep(leader, stored.keeping_kind),
-        stored.is_consumed,
         {seq for tree in stored.trees for seq in tree.consumers or ()},
         account_of(stored.user, stored.kind),
         stored.name,

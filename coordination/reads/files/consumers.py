@@ -1,6 +1,7 @@
 """Finds the *consumers* of a step: the completed jobs and arrays that have received its outputs through `from`.
 
-A shell only looks at the files, and `best` takes one run of an array because that run is valuable. Neither consumes.
+When a fetched step is deleted for space, its consumers give up those files too. A shell only looks at the files, and
+`best` takes one run of an array because that run is valuable. Neither consumes.
 """
 
 from __future__ import annotations
@@ -13,12 +14,6 @@ from coordination.queue import specs
 _NEEDING = "SELECT seq FROM needed_files WHERE root = ?"
 _COMPLETED_JOB = "SELECT spec FROM jobs WHERE seq = ? AND state = 'completed'"
 _COMPLETED_ARRAY = "SELECT template FROM arrays WHERE seq = ? AND state = 'completed'"
-# The row of a project tree has the negated attempt.
-_FINAL_TREES = (
-    "SELECT root FROM outputs o JOIN jobs j USING (seq) WHERE seq = ?1 AND abs(o.attempt) = j.attempt "
-    "UNION SELECT root FROM snapshot_trees WHERE seq = ?1 AND (is_result OR NOT EXISTS "
-    "(SELECT 1 FROM jobs WHERE seq = ?1 AND state = 'completed')) AND n = (SELECT max(n) FROM snapshots WHERE seq = ?1)"
-)
 
 
 class Consumers:
@@ -32,11 +27,6 @@ class Consumers:
         """The numbers of the consumers of a tree, or None if any other job needs the tree."""
         needing = [seq for (seq,) in self._run(_NEEDING, (root,))]
         return needing if all(root in self._consumed_by(seq) for seq in needing) else None
-
-    def have_all_results(self, seq: int) -> bool:
-        """Whether a job's final results have all gone to consumers, and no other job needs them."""
-        roots = [root for (root,) in self._run(_FINAL_TREES, (seq,))]
-        return bool(roots) and all(map(self.of_tree, roots))
 
     def _consumed_by(self, seq: int) -> set[str]:
         if seq not in self._consumed:

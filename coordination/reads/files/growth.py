@@ -41,7 +41,6 @@ class ResultTree(NamedTuple):
 class StoredResult(NamedTuple):
     job: FinishedJob
     trees: list[ResultTree]
-    is_consumed: bool
     kind: str
     user: str
     name: str
@@ -71,6 +70,5 @@ class GrowthReads:
                 ResultTree(root, size, files, None if has_name else consumers.of_tree(root))
                 for root, size, files, has_name in retention.sizes(job.seq)
             ]
-            is_consumed = any(tree.consumers for tree in trees) and consumers.have_all_results(job.seq)
-            found.append(StoredResult(job, trees, is_consumed, *self._run(_LABELS, (job.seq,)).fetchall()[0]))
+            found.append(StoredResult(job, trees, *self._run(_LABELS, (job.seq,)).fetchall()[0]))
         return found, following

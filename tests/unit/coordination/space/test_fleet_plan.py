@@ -24,8 +24,8 @@ def stores(stored, capacity):
     return dict.fromkeys("ab", store_space(stored, capacity - stored))
 
 
-def test_downloaded_results_are_deleted_before_consumed_ones():
-    results = [result(1, 1), result(2, 2, is_consumed=True), result(3, 3, is_fetched=True)]
+def test_only_fetched_results_are_deleted_and_the_oldest_first():
+    results = [result(1, 1), result(2, 3, is_fetched=True), result(3, 2, is_fetched=True)]
     found = plan(stores(SIZE * 100, SIZE * 100), results, [], copies=2, now_ms=DAY_MS)
     assert [deletion.job for deletion in found.delete] == ["job3", "job2"]
 

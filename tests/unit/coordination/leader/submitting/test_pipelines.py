@@ -209,9 +209,10 @@ async def is_freed_for_space(leader: Leader, job: str) -> bool:
 
 
 @pytest.mark.parametrize("array", [None, 1], ids=["job", "array"])
-async def test_step_counts_as_fetched_once_all_its_consumers_have_completed(leader: Leader, array: int | None) -> None:
+async def test_fetched_step_is_freed_once_all_its_consumers_have_completed(leader: Leader, array: int | None) -> None:
     step, first, second = await leader.post({}, {"from": "#0:data"}, {"from": "#0:data", "array": array})
     leader.complete(step)
+    leader.apply(c.MarkJobs(leader.clock.now, (step,), "fetched"))
     await leader.settled(first)
     leader.complete(first)
     assert not await is_freed_for_space(leader, step)
@@ -223,12 +224,12 @@ async def test_step_counts_as_fetched_once_all_its_consumers_have_completed(lead
     assert not await is_freed_for_space(leader, first)
 
 
-async def test_best_run_does_not_count_as_fetched(leader: Leader) -> None:
-    sweep, report = await leader.post({"array": 1}, BEST)
-    leader.complete(f"{sweep}.1", val=1)
-    await leader.settled(report)
-    leader.complete(report)
-    assert not await is_freed_for_space(leader, f"{sweep}.1")
+async def test_unfetched_model_is_not_freed_because_an_evaluation_has_read_it(leader: Leader) -> None:
+    training, evaluation = await leader.post({}, {"from": "#0:model"})
+    leader.complete(training)
+    await leader.settled(evaluation)
+    leader.complete(evaluation)
+    assert not await is_freed_for_space(leader, training)
 
 
 @pytest.mark.parametrize("array", [None, 1], ids=["job", "array"])
