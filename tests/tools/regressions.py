@@ -32,6 +32,13 @@ FAULTS: dict[str, Fault] = {
         "if False and",
         "tests/unit/p2p/api/server/test_plain_http.py::test_another_machine_gets_only_the_health_and_is_told_what_works",
     ),
+    "a model that an evaluation has read is deleted unfetched": Fault(
+        "bbb6bc24c",
+        "coordination/space/fleet_plan.py",
+        "return self.job.is_fetched and not",
+        "return (self.job.is_fetched or bool(self.consumers)) and not",
+        "tests/unit/coordination/leader/submitting/test_pipelines.py::test_unfetched_model_is_not_freed_because_an_evaluation_has_read_it",
+    ),
     "nodes use plain HTTP with each other": Fault(
         "abbcf0cd1",
         "p2p/api/server/plain_http.py",
