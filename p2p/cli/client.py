@@ -21,8 +21,8 @@ from coordination.http.link import Address
 from coordination.http.pool import ConnectionPool
 from coordination.http.target import ContextUnreachable, Target
 from coordination.wording import plain
-from p2p.cli import state_folder
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
+from p2p.system import state_folder
 from p2p.system.errors import CliError, CommandFailed, TargetUnreachable, UnknownResult, Usage
 
 CONNECT_SECONDS = 5.0

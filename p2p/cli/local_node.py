@@ -8,14 +8,13 @@ from pathlib import Path
 
 from config import contexts
 from coordination.http import target
-from p2p.cli import state_folder
 from p2p.cli.call import Invocation
 from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import is_fleet_node
-from p2p.system import portable
+from p2p.system import portable, state_folder
 from p2p.system.errors import CliError, TargetUnreachable
 
 

@@ -5,10 +5,10 @@ environment file, `defaults` fills in the flags, and `local_paths` redirects the
 `missing_settings` adds the variables and ignored files of the user's `shell`, or asks. `opening` prints those of these
 decisions that the user needs.
 
-`brought_files` adds the results of earlier runs to the upload, `afresh` finds those that ``--no-continue`` withholds,
-and `earlier_copies` finds those that components have left on the cluster.
+`p2p.merge` adds the results of earlier runs to the upload, and `earlier_copies` finds those that components have left
+on the cluster.
 
-After the submission, `grid` follows an array, and
-`bring_back` has the `job_changes` applied by `merge`, which lists them in `p2p.cli.ledger`. `early_download` fetches
-them while the cluster still copies them. `offline` waits for a lost connection.
+After the submission, `grid` follows an array. `bring_back` has the job's files merged into the project by `p2p.merge`,
+and reports the result. `early_download` fetches them while the cluster still copies them. `offline` waits for a lost
+connection.
 """

@@ -25,13 +25,12 @@ from p2p.cli.client import CliClient
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.ledger import ProjectLedger, started_afresh, started_ns, started_unasked
-from p2p.cli.run.job_changes import ProjectChanges, start_of
-from p2p.cli.run.merge import Merge, Shortcut
-from p2p.cli.run.merging import moved_versions
-from p2p.cli.run.merging.actions import RunToMerge
-from p2p.cli.run.merging.apply import Merged
-from p2p.cli.run.run_folders import RUNS, folder_of
+from p2p.merge import other_versions
+from p2p.merge.job_changes import ProjectChanges, start_of
+from p2p.merge.ledger import ProjectLedger, started_afresh, started_ns, started_unasked
+from p2p.merge.other_versions import RUNS, run_folder_of
+from p2p.merge.plan import RunToMerge
+from p2p.merge.three_way import Merge, Merged, Shortcut
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
 from p2p.transfer.fetching.landing import STAGING, Landed, WantedTrees
@@ -166,7 +165,7 @@ class ProjectDestination:
             causes = ", ".join(sorted(set(merged.not_moved.values())))
             named = self._named(merged.not_moved)
             yield f"warning: cannot move the previous {named} to {self._ledger.earlier}: {causes}"
-        for folder, paths in _by_folder(merged.kept, folder_of).items():
+        for folder, paths in _by_folder(merged.kept, run_folder_of).items():
             yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}"
         yield from self._moves(changes, merged)
         if changes.skipped:
@@ -200,7 +199,7 @@ class ProjectDestination:
         if merged.emptied and self._is_verbose:
             yield f"removed the empty folders of earlier runs: {self._named(merged.emptied)}"
         if newest := [*merged.moved.values(), *merged.moved_uploads.values(), *merged.moved_untouched.values()]:
-            yield from moved_versions.trim(self._ledger, newest, self._stored_by, self._named)
+            yield from other_versions.trim(self._ledger, newest, self._stored_by, self._named)
 
     def _copies(self, paths: Iterable[str], merged: Merged) -> str:
         """The folders that have the uploaded versions of these paths. Empty if there are none."""

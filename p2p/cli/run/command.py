@@ -18,7 +18,7 @@ import typer
 from coordination.job_warnings import first_of
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli import follow, ledger, local_node, short_help
+from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import CommandResult, Invocation, Shown, command, flag, option, with_options
 from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.complete import a_job
@@ -35,6 +35,7 @@ from p2p.cli.run.opening import Opening, warnings_of
 from p2p.cli.run.start import CONNECTIONS, start
 from p2p.cli.submit import command as submitting
 from p2p.cli.units import time_of
+from p2p.merge import ledger
 from p2p.system.background import Background
 from p2p.system.errors import CliError, Usage
 

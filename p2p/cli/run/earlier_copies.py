@@ -18,9 +18,9 @@ from coordination.jobs.values.components import MAX_CONTINUED
 from p2p.cli import follow, job_specs, transfers
 from p2p.cli.call import JsonObject
 from p2p.cli.client import CliClient, ignoring
-from p2p.cli.ledger import ProjectLedger
 from p2p.cli.output.terminal import say
-from p2p.cli.run.job_changes import ProjectChanges
+from p2p.merge.job_changes import ProjectChanges
+from p2p.merge.ledger import ProjectLedger
 from p2p.transfer.download import fetch_tree
 from p2p.transfer.fetching.job_changes import members_of
 from p2p.transfer.fetching.results import AttemptChoice, left_by

@@ -19,7 +19,7 @@ from p2p.cli import transfers
 from p2p.cli.client import CliClient
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.run.bring_back import ProjectDestination
-from p2p.cli.run.merge import Shortcut
+from p2p.merge.three_way import Shortcut
 from p2p.system.errors import CliError
 
 if TYPE_CHECKING:

@@ -23,9 +23,9 @@ from urllib.parse import quote
 
 from coordination.jobs.values import start_paths
 from coordination.jobs.values.ignored_files import IgnoredFiles
-from p2p.cli.run.run_folders import RUNS
 from p2p.cli.run.windows_paths import WindowsPaths, as_stored
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.merge.other_versions import RUNS
 from p2p.system import portable
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import OF_ENVIRONMENT, folders_above

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coordination.jobs.values.output_paths import contains
-from p2p.cli.ledger import ProjectLedger
 from p2p.cli.run import defaults, shared_rows
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.shell import ignored, mentions, question, scanning, variables
@@ -21,6 +20,7 @@ from p2p.cli.run.shell.question import Item
 from p2p.cli.submit import working_folder
 from p2p.cli.submit.job_settings import Body
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.merge.ledger import ProjectLedger
 from p2p.system import portable
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import OWN

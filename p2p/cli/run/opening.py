@@ -16,9 +16,9 @@ from functools import cache
 from pathlib import Path
 
 from config.atomic_files import write_atomically
-from p2p.cli import state_folder
-from p2p.cli.ledger import memory_of
 from p2p.cli.output.terminal import say
+from p2p.merge.ledger import memory_of
+from p2p.system import state_folder
 
 MOST_WARNED_JOBS = 200
 _WARNINGS = "warnings.json"

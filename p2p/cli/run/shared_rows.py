@@ -20,11 +20,12 @@ from pathlib import Path
 from config.atomic_files import write_atomically
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.start_paths import START
-from p2p.cli import job_specs, state_folder, transfers
+from p2p.cli import job_specs, transfers
 from p2p.cli.client import CliClient
-from p2p.cli.ledger import memory_of
-from p2p.cli.run.afresh import is_same_program
-from p2p.cli.run.job_changes import ProjectChanges, start_of
+from p2p.merge.afresh import is_same_program
+from p2p.merge.job_changes import ProjectChanges, start_of
+from p2p.merge.ledger import memory_of
+from p2p.system import state_folder
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.fetching.staging import Staging

@@ -19,22 +19,22 @@ from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.received import as_record
 from coordination.jobs.values import ignored_files, start_paths
 from coordination.jobs.values.image_paths import DOCKER
-from p2p.cli import ledger, local_node, units
+from p2p.cli import local_node, units
 from p2p.cli.call import Invocation, JsonObject
 from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output.terminal import say
-from p2p.cli.run import afresh, brought_files, defaults, missing_settings, project, shared_rows, streams
+from p2p.cli.run import defaults, missing_settings, project, shared_rows, streams
 from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
-from p2p.cli.run.original_upload import restore_originals
 from p2p.cli.run.shell import piped_input
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import job_body, job_flags, project_file, submission, working_folder
 from p2p.cli.submit.job_settings import Body, JobSettings
 from p2p.cli.submit.submission import is_other_component
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.merge import afresh, brought_files, ledger
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 from p2p.transfer.sending.earlier_run import EarlierRun
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
 CONNECTIONS = 5  # the most concurrent requests: three listings, a manifest and the check of redirected output
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
+_CONTINUE_VARIABLE = "P2P_CONTINUE"
 
 
 class Started(NamedTuple):
@@ -89,7 +90,7 @@ class _Continuation:
     continues: bool
     is_chosen: bool
     has_components: bool
-    own: set[str] | None = None  # see `afresh.own_files`; it is set by the first component
+    own: set[str] | None = None  # see `p2p.merge.afresh.own_files`; it is set by the first component
 
     @classmethod
     def of(cls, job: _Job) -> _Continuation:
@@ -106,7 +107,7 @@ class _Job:
     def __init__(self, settings: JobSettings, *, yes: bool) -> None:
         self.settings, self._yes, fields = settings, yes, _with_assignments(settings.fields)
         settings.fields = fields
-        self.continues, self.component = afresh.choice(fields.get("continue")), fields.get("component")
+        self.continues, self.component = _continue_choice(fields.get("continue")), fields.get("component")
         words, given = fields["command"], fields["working_dir"]
         if not (words[0] if words else "kind" in fields or defaults.runs_as_docker(fields)):
             if is_other_component(fields):
@@ -259,7 +260,9 @@ class _Upload:
         command = submission.under_engine(self._redirect(paths), fields)
         continues, resumes = continuation.continues, self._add_brought_files(working, brought, command, continuation)
         values = [value for name, value in fields.items() if name != "command"]
-        restore_originals(working, command, f"{self._place} {values}", opening.decision, continues=continues)
+        brought_files.restore_originals(
+            working, command, f"{self._place} {values}", opening.decision, continues=continues
+        )
         working.earlier_runs = runs
         if fields.get("resume_with") and (resumes or (continues and continuation.is_chosen)):
             opening.decision(
@@ -368,3 +371,15 @@ def _with_texts(value: Any, revise: Callable[[str], str]) -> Any:
 
 def _is_search_path(name: str, value: str) -> bool:
     return name.endswith("PATH") and os.pathsep in value and "://" not in value
+
+
+def _continue_choice(given: bool | None) -> bool | None:
+    """Whether to continue: as `given` by the flags or p2p.yaml, or else by the variable. Raises Usage."""
+    text = os.environ.get(_CONTINUE_VARIABLE, "").strip().lower()
+    if given is not None or not text:
+        return given
+    if text in ("1", "true", "yes", "on"):
+        return True
+    if text in ("0", "false", "no", "off"):
+        return False
+    raise Usage(f"{_CONTINUE_VARIABLE}: {text[:40]!r} is neither true nor false")

@@ -11,7 +11,7 @@ from typing import Any
 from coordination.job_warnings import first_of
 from coordination.jobs.values.image_paths import own_cwd
 from coordination.jobs.values.output_paths import contains
-from p2p.cli.ledger import FOLDER, ProjectLedger
+from p2p.merge.ledger import FOLDER, ProjectLedger
 from p2p.transfer.sending.choose import OWN
 from p2p.transfer.sending.working_dir import WorkingDir
 

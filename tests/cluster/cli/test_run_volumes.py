@@ -124,7 +124,7 @@ def test_output_dir_does_not_replace_an_ignored_file(disks, project):
 
 @pytest.fixture
 def windows_names(monkeypatch):
-    for module in ("p2p.transfer.fetching.local_names", "p2p.cli.run.job_changes"):
+    for module in ("p2p.transfer.fetching.local_names", "p2p.merge.job_changes"):
         monkeypatch.setattr(f"{module}.portable", SimpleNamespace(WINDOWS=True, LINUX=False))
 
 

@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from coordination.jobs.values.output_paths import contains
 from coordination.wording import size_of
-from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.shell.question import Item
+from p2p.merge.local_project import LocalProject
 from p2p.transfer.sending import credentials, not_sent
 from p2p.transfer.sending.choose import Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted, as_line, covers

@@ -17,9 +17,9 @@ from pathlib import Path
 import msgpack
 
 from config.atomic_files import write_atomically
-from p2p.cli.ledger import memory_of
 from p2p.cli.run.shell import mentions
 from p2p.cli.run.shell.mentions import REPOSITORY, Mentions, Syntax
+from p2p.merge.ledger import memory_of
 from p2p.transfer.content import read_start
 from p2p.transfer.sending.choose import Chosen
 

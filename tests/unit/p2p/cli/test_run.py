@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import Brought, ProjectLedger
-from p2p.cli.run import afresh, brought_files, defaults
+from p2p.cli.run import defaults
+from p2p.merge import afresh, brought_files
+from p2p.merge.ledger import Brought, ProjectLedger
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import choose
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import Brought, ProjectLedger
 from p2p.cli.run import missing_settings
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.shell import question, scanning
 from p2p.cli.submit import job_flags, jobs_file
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.merge.ledger import Brought, ProjectLedger
 from p2p.system.errors import Usage
 
 

@@ -6,7 +6,6 @@ such as prepared data. A job that continues, which is the default, gets both.
 
 from __future__ import annotations
 
-import os
 import posixpath
 import re
 import shlex
@@ -16,27 +15,13 @@ from itertools import takewhile
 from urllib.parse import quote
 
 from coordination.jobs.values.environment_files import LOCKS
-from p2p.cli.ledger import ProjectLedger
-from p2p.system.errors import Usage
+from p2p.merge.ledger import ProjectLedger
 
-VARIABLE = "P2P_CONTINUE"
 SEPARATORS = re.compile(r"""[\s;&|<>()'"]+""")
 _SCRIPT = re.compile(r"[^-=][^=]*\.(?:py|sh|bash|R|r|jl|js|lua|pl|rb|ipynb)")
 _LAUNCHER = re.compile(r"torch\.distributed\.(?:run|launch)|accelerate\.commands\.\w+|deepspeed[\w.]*|cProfile|pdb")
 _PLAIN = re.compile(r"[\w./-]*[A-Za-z][\w-]*")
 _ARGUMENT = re.compile(r"-.*|[\d.e-]+|.*[={].*|.*\.(?:ya?ml|json|toml)")
-
-
-def choice(given: bool | None) -> bool | None:
-    """Whether to continue: as `given` by the flags or p2p.yaml, or else by the variable. Raises Usage."""
-    text = os.environ.get(VARIABLE, "").strip().lower()
-    if given is not None or not text:
-        return given
-    if text in ("1", "true", "yes", "on"):
-        return True
-    if text in ("0", "false", "no", "off"):
-        return False
-    raise Usage(f"{VARIABLE}: {text[:40]!r} is neither true nor false")
 
 
 def own_files(ledger: ProjectLedger, command: Sequence[str], *, has_components: bool = False) -> set[str]:

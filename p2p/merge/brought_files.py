@@ -1,7 +1,12 @@
-"""Adds the files that earlier runs brought back to an upload, even if git ignores them, as a shell would have them.
+"""Adds the files that earlier runs brought back to the next upload. Blocks.
 
-Three kinds stay behind, unless the command names them: those in ``p2p-runs``, those that ``.p2pignore`` excludes, and
-those that are withheld from a job which starts `afresh`.
+A job finds the results of earlier runs as the same command would in a shell, even if git ignores them. Otherwise a
+training could not continue from its checkpoint. Three kinds of files stay behind, unless the command names them: those
+in ``p2p-runs``, those that ``.p2pignore`` excludes, and those that are withheld from a job which starts `afresh`.
+
+`revise` first changes the upload's list of files according to the `ledger`, and `manifest` tells the node which of them
+came from earlier runs. `restore_originals` then gives these files the names that their job wrote, and adds the links
+that lead to them. Both were recorded by `job_changes` if this system could not store them.
 """
 
 from __future__ import annotations
@@ -10,25 +15,30 @@ import os
 import posixpath
 import shlex
 import stat
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from itertools import chain, islice, zip_longest
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from p2p.cli.ledger import FOLDER, Brought, ProjectLedger
-from p2p.cli.run import afresh
-from p2p.cli.run.local_project import LocalProject
-from p2p.cli.run.run_folders import folder_of
+from p2p.merge import afresh
+from p2p.merge.job_changes import Originals, SkippedLink
+from p2p.merge.ledger import FOLDER, Brought, ProjectLedger
+from p2p.merge.local_project import LocalProject
+from p2p.merge.other_versions import run_folder_of
 from p2p.transfer.fetching.landing import STAGING
+from p2p.transfer.fetching.local_names import as_bytes
 from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted
 from p2p.transfer.sending.own_rules import OwnRules
+from p2p.transfer.sending.renaming import Renaming
+from p2p.transfer.sending.working_dir import WorkingDir
 
 MOST_FOLDERS = 64
+_MOST_HOPS = 40  # of a chain of links, as on Linux
 
 
 class Revision(NamedTuple):
@@ -55,14 +65,14 @@ def revise(
     }
     named, rules = _named(command, place), OwnRules(ledger.top)
     asked = {path for path in _asked_for(present, named, place) if is_first or path in named or path not in unwanted}
-    asked_runs = {folder_of(path, of_member=True) for path in asked if present[path].is_apart}
+    asked_runs = {run_folder_of(path, of_member=True) for path in asked if present[path].is_apart}
     sent, withheld, others = list[str](), list[str](), list[str]()
     for path, brought in present.items():
         is_users = os.fsencode(path) in chosen.sizes and not ledger.is_unchanged(path)
         if path in asked:
             sent.append(path)
         elif rules.leave_out(path, is_folder=brought.size == FOLDER) or (
-            brought.is_apart and folder_of(path, of_member=True) not in asked_runs
+            brought.is_apart and run_folder_of(path, of_member=True) not in asked_runs
         ):
             others += [path] if ledger.is_unchanged(path) else []
         else:
@@ -184,3 +194,98 @@ def _forget_omissions(chosen: Chosen, ledger: ProjectLedger, paths: list[str]) -
         return [omitted] if len(others) > MAX_LISTED else [Omitted(path, omitted.rule, [path], 1) for path in others]
 
     chosen.omitted[:] = [rest for omitted in chosen.omitted for rest in rest_of(omitted)]
+
+
+# -- original names and links ------------------------------------------------------------------------------------------
+
+
+def restore_originals(
+    working: WorkingDir, command: Sequence[str], options: str, say: Callable[[str], None], *, continues: bool
+) -> None:
+    """Sets `working.renaming`. A local name stays if the command or the text of the job's `options` has it, because
+    the program will look for that name."""
+    originals = Originals(working.top)
+    if not (originals.names or originals.links):
+        return
+    ledger = ProjectLedger(working.top)
+    with ledger.updated():
+        originals = Originals(working.top)
+        _forget_deleted(originals, ledger)
+        originals.save()
+    files = set(map(os.fsdecode, working.chosen.sizes))
+    sent = files | folders_above(files)
+    unchanged = _keeping_local_names(originals, sent, " ".join([*command, options]))
+    paths = {path: originals.original(path, unchanged) for path in sent}
+    leaves = {paths[path] for path in files if not (working.top / path).is_dir()}
+    links = _links_to_restore(originals, ledger, paths, command, continues=continues)
+    links = {path: link for path, link in links.items() if leaves.isdisjoint(folders_above([path]))}
+    working.renaming = Renaming(
+        {as_bytes(path): as_bytes(original) for path, original in paths.items() if path != original},
+        {as_bytes(path): (as_bytes(link.target), link.mtime_ns) for path, link in links.items()},
+    )
+    restored = [*(paths[path] for path in (sent & originals.names.keys()) - unchanged), *links]
+    if restored:
+        say(f"the job gets these names and links as an earlier run wrote them: {_quoted(restored)}")
+    if unchanged:
+        say(f"uploaded under the local name, which the command uses or whose original is taken: {_quoted(unchanged)}")
+
+
+def _quoted(paths: Collection[str]) -> str:
+    return first_of(sorted(map(repr, paths)))
+
+
+def _forget_deleted(originals: Originals, ledger: ProjectLedger) -> None:
+    """The user cannot delete a link, so it goes with its target."""
+    brought = {*ledger.files, *ledger.changed}
+    brought |= folders_above(brought)
+    originals.names = {path: name for path, name in originals.names.items() if path in brought}
+    present = set(map(originals.original, brought))
+    targets = {path: _resolved(path, originals.links) for path in originals.links}
+    for path, target in targets.items():
+        if target not in present and not os.path.lexists(ledger.top / target):
+            del originals.links[path]
+
+
+def _keeping_local_names(originals: Originals, sent: set[str], text: str) -> set[str]:
+    """The renamed paths that keep their local names. Of two with the same original, the later one gets it."""
+    taken = set(sent)
+    unchanged = set()
+    for path, name in reversed(originals.names.items()):
+        if path not in sent:
+            continue
+        folder, local_name = posixpath.split(path)
+        original = posixpath.join(folder, name)
+        if local_name in text or original in taken:
+            unchanged.add(path)
+        else:
+            taken.add(original)
+    return unchanged
+
+
+def _links_to_restore(
+    originals: Originals, ledger: ProjectLedger, paths: Mapping[str, str], command: Sequence[str], *, continues: bool
+) -> dict[str, SkippedLink]:
+    """The links whose targets are among the uploaded `paths`. A program that starts afresh does not get its own."""
+    sent = set(paths.values())
+    commands = {brought.command for brought in ledger.files.values()}
+    same = {earlier for earlier in commands if afresh.is_same_program(shlex.split(earlier), command)}
+    own = {paths[path] for path, brought in ledger.files.items() if path in paths and brought.command in same}
+    own |= folders_above(own)
+    rules = OwnRules(ledger.top)
+    links = {}
+    for path, link in originals.links.items():
+        target = _resolved(path, originals.links)
+        is_free = path not in sent and folders_above([path]).isdisjoint(originals.links)
+        is_given = continues or target in own or not afresh.is_same_program(link.command, command)
+        if target in sent and is_free and is_given and not rules.leave_out(path):
+            links[path] = link
+    return links
+
+
+def _resolved(path: str, links: Mapping[str, SkippedLink]) -> str:
+    for _ in range(_MOST_HOPS):
+        link = min(links.keys() & {path, *folders_above([path])}, default=None)
+        if link is None:
+            break
+        path = posixpath.normpath(f"{link}/../{links[link].target}{path.removeprefix(link)}")
+    return path

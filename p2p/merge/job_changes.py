@@ -1,35 +1,42 @@
 """Reads what an attempt has done to its project: the difference between the uploaded tree and what the attempt left.
 
-All paths are relative to the top of the project, with slashes, and as this system can store them.
+The result describes only the job, and no file of the project is changed here. A node's manifest is not trusted: a path
+counts as deleted only if it was uploaded, and an invalid path is dropped.
+
+`ProjectChanges` downloads the listings of both trees and the manifest, and compares first the files below the job's
+start directory and then those above it. All its paths are relative to the top of the project, with slashes, and as this
+system can store them. `Originals` remembers the names that had to change for that, and the links that were skipped, so
+that `brought_files` can give the next job the files as this one wrote them.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import posixpath
 import stat
 import tempfile
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from config.atomic_files import write_atomically
 from coordination.http import link
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import is_in_place
-from p2p.cli.ledger import ProjectLedger
-from p2p.cli.run.original_names import Originals, SkippedLink
+from p2p.merge.ledger import ProjectLedger, memory_of
 from p2p.system import portable
 from p2p.system.background import Background
 from p2p.transfer import project_manifest
 from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.download import fetch_tree
 from p2p.transfer.fetching.layout import RankConflict, lay_out, parents
-from p2p.transfer.fetching.local_names import as_text
+from p2p.transfer.fetching.local_names import Names, as_bytes, as_text
 from p2p.transfer.fetching.results import AttemptDownload, RankTree
 from p2p.transfer.fetching.staging import Staging
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, USUAL_UMASK, ProjectManifest
@@ -336,3 +343,55 @@ def _not_in_future(manifests: Iterable[ProjectManifest]) -> dict[int, int]:
     now = time.time_ns()
     ahead = {ns for manifest in manifests for ns in manifest.times.values() if now < ns <= manifest.clock_ns}
     return {ns: now + 1_000 * rank for rank, ns in enumerate(sorted(ahead), 1)}
+
+
+# -- names and links that this system cannot store ---------------------------------------------------------------------
+
+
+class SkippedLink(NamedTuple):
+    target: str
+    mtime_ns: int
+    command: list[str]  # of the job that created it
+
+
+class Originals:
+    """The original names and the skipped links of a project's results. `names` has the original last component of each
+    local path that was renamed. `links` are by original path."""
+
+    def __init__(self, top: Path) -> None:
+        self._file = memory_of(top) / "originals.json"
+        self.names: dict[str, str] = {}
+        self.links: dict[str, SkippedLink] = {}
+        with suppress(FileNotFoundError, ValueError):
+            stored = json.loads(self._file.read_bytes())
+            self.names = stored["names"]
+            self.links = {path: SkippedLink(*row) for path, row in stored["links"].items()}
+
+    def original(self, path: str, unchanged: Collection[str] = ()) -> str:
+        """A local path as a job sees it. The `unchanged` files and folders keep their local names."""
+        folder, name = posixpath.split(path)
+        if path not in unchanged:
+            name = self.names.get(path, name)
+        return posixpath.join(self.original(folder, unchanged), name) if folder else name
+
+    def names_for(self, uploaded: Iterable[bytes], deleted: Collection[bytes]) -> Names:
+        """The local names for the result of a job. `uploaded` includes the folders."""
+        names = Names(())
+        names.keep(uploaded, deleted, {as_bytes(path): as_bytes(name) for path, name in self.names.items()})
+        return names
+
+    def note(self, local: bytes, original: bytes) -> None:
+        """Records the components in which the two paths differ."""
+        while local != original:
+            path = as_text(local)
+            local, local_name = posixpath.split(local)
+            original, name = posixpath.split(original)
+            if name != local_name:
+                self.names[path] = as_text(name)
+
+    def save(self) -> None:
+        """Call it within `ProjectLedger.updated`."""
+        if self.names or self.links:
+            write_atomically(self._file, json.dumps({"names": self.names, "links": self.links}).encode())
+        else:
+            self._file.unlink(missing_ok=True)

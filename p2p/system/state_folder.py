@@ -1,4 +1,4 @@
-"""The folder in which ``p2pctl`` keeps its state, and the lock that concurrent commands take there."""
+"""The folder in which the client keeps its state, and the lock that concurrent commands take there."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.cli.run.job_changes import is_same
+from p2p.merge.job_changes import is_same
 from p2p.transfer.content import hash_file
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.holes import copy_file

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from config.atomic_files import write_atomically
-from p2p.cli import state_folder
+from p2p.system import state_folder
 
 MOST_RESULTS, MOST_FORMER = 1_000, 10_000
 FOLDER = -1  # as the size of a folder, which counts only while it is empty

@@ -12,12 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import Brought, ProjectLedger, note_start, started_ns, started_unasked
-from p2p.cli.run import afresh, brought_files
-from p2p.cli.run.job_changes import ProjectChanges
-from p2p.cli.run.merge import Merge
-from p2p.cli.run.merging import apply, moved_versions
-from p2p.cli.run.merging.actions import RunToMerge
+from p2p.merge import afresh, brought_files, other_versions, three_way
+from p2p.merge.job_changes import ProjectChanges
+from p2p.merge.ledger import Brought, ProjectLedger, note_start, started_ns, started_unasked
+from p2p.merge.plan import RunToMerge
+from p2p.merge.three_way import Merge
 from p2p.system import portable
 from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.project_manifest import ProjectManifest
@@ -48,7 +47,7 @@ class Project:
 
     def trim(self):
         with (ledger := ProjectLedger(self.top)).updated():
-            return list(moved_versions.trim(ledger, (), lambda job: self.stored.get(job, ()), str))
+            return list(other_versions.trim(ledger, (), lambda job: self.stored.get(job, ()), str))
 
     def files(self):
         """The versions that were moved aside are below ``moved/``."""
@@ -366,13 +365,13 @@ def test_checkpoint_is_recognized_with_equals_signs_in_its_name(project, argumen
 
 
 def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_them(project, monkeypatch):
-    monkeypatch.setattr(moved_versions, "LIMIT_BYTES", 12)
+    monkeypatch.setattr(other_versions, "LIMIT_BYTES", 12)
     for number in range(1, 7):
         merged = project.bring({}, {"model": b"run%d" % number}, times={b"model": number * 10**9})
     del project.stored["1"]
     project.write({ProjectLedger(project.top).earlier / "2/model": b"mine"})
     with (ledger := ProjectLedger(project.top)).updated():
-        (line,) = moved_versions.trim(ledger, merged.moved.values(), lambda job: project.stored.get(job, ()), str)
+        (line,) = other_versions.trim(ledger, merged.moved.values(), lambda job: project.stored.get(job, ()), str)
     assert "job 3's" in line
     assert sorted(Path(path).parent.name for path in project.files()) == ["", "1", "2", "4", "5"]
 
@@ -473,8 +472,8 @@ def test_both_names_of_a_hard_link_are_replaced(project):
 def test_files_that_change_after_the_plan_stay(project, monkeypatch):
     uploaded = project.write({"changed": b"old", "deleted": b"old", "a.db": DB})
     edits = dict.fromkeys(["changed", "deleted", "new", "a.db-wal"], b"mine")
-    original = apply.MergeApplier.apply
-    monkeypatch.setattr(apply.MergeApplier, "apply", lambda self, plan: project.write(edits) and original(self, plan))
+    original = three_way._Applier.apply
+    monkeypatch.setattr(three_way._Applier, "apply", lambda self, plan: project.write(edits) and original(self, plan))
     left = {"changed": b"job", "new": b"job", "a.db": DB + b"job"}
     assert project.bring(uploaded, left, deleted=[b"deleted"]).not_deleted == ["deleted"]
     assert project.files() == uploaded | edits | {f"p2p-runs/1/{path}": left[path] for path in left}
@@ -519,14 +518,14 @@ def test_deleted_database_stays_if_its_log_has_changed(project):
 
 
 def fail_to_write(monkeypatch, name, error):
-    original = apply.move
+    original = three_way.move
 
     def move(source, target):
         if target.name == name:
             raise error
         original(source, target)
 
-    monkeypatch.setattr(apply, "move", move)
+    monkeypatch.setattr(three_way, "move", move)
 
 
 @pytest.mark.parametrize("names", [["a.db"], ["a.db", "a.db-wal"]])
@@ -558,7 +557,7 @@ def test_file_without_a_local_copy_is_replaced_only_if_it_was_uploaded(project):
 
 @pytest.mark.parametrize("limit", ["LIMIT_BYTES", "MOST_FILES"])
 def test_limits_never_delete_what_exists_only_here(project, monkeypatch, limit):
-    monkeypatch.setattr(moved_versions, limit, 0)
+    monkeypatch.setattr(other_versions, limit, 0)
     only_here = project.write({"trial": b"mine", "a.db": DB, "a.db-wal": b"my log"})
     uploaded = project.write({"sent": b"sent", "a.db": DB})
     project.submit()

@@ -1,15 +1,23 @@
-"""Keeps the versions that a job replaces or deletes, and bounds their space. Blocks.
+"""Keeps the version of a file that does not get its path in the project. Blocks.
 
-Another run's version that the job did not see is in a folder with the number of that run. Any other is in
-``before-NUMBER``, with the number of the job. These folders are in `ProjectLedger.earlier`, which git ignores.
-Otherwise a model from an ignored folder would become a file that ``git add`` commits and ``submit`` uploads.
+When two versions want one path, both are kept, because either may be the only copy. Which one gives way is decided by
+`plan`, and `three_way` then takes it to one of two places.
 
-Beyond the limits the oldest are deleted, large files before small ones. A version stays if it was moved only just now,
-or unless the cluster is seen to have it.
+`MovedVersions` keeps the local versions that a job replaces or deletes. Another run's version that the job did not see
+is in a folder with the number of that run. Any other is in ``before-NUMBER``, with the number of the job. These folders
+are in `ProjectLedger.earlier`, which git ignores. Otherwise a model from an ignored folder would become a file that
+``git add`` commits and ``submit`` uploads. After a merge, `trim` deletes the oldest versions beyond the limits, large
+files before small ones. It deletes a version only if the cluster is seen to have it, and never one that has just moved.
+
+`RunFolders` places the job's versions that cannot go where the program wrote them, in ``p2p-runs/NUMBER``. That folder
+is in the one where the job starts, or at the top of the project for a path above that. Each member of an array has a
+subfolder. Paths are relative to the top, with slashes.
 """
 
 from __future__ import annotations
 
+import posixpath
+import re
 import stat
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
@@ -18,9 +26,9 @@ from itertools import count
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli.ledger import Brought, ProjectLedger
-from p2p.cli.run.local_project import LocalProject, copy, move, set_status
-from p2p.cli.run.merging import databases
+from p2p.merge import databases
+from p2p.merge.ledger import Brought, ProjectLedger
+from p2p.merge.local_project import LocalProject, copy, move, set_status
 from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
 from p2p.transfer.tree import Entry
 
@@ -28,6 +36,8 @@ LIMIT_BYTES = 10 * 10**9
 MOST_FILES = 50_000  # each has a row in the ledger, which every run reads
 SMALL_BYTES = 10**6
 BEFORE = "before-"
+RUNS = "p2p-runs"
+_RUN_FOLDER = re.compile(rf"((?:.*?/)??{RUNS}/[^/]+)(/\d+(?=/))?", re.DOTALL)
 
 
 class MovedVersions:
@@ -165,3 +175,35 @@ class _OlderVersions:
         if brought is None or brought.size not in self._sizes(brought.job):  # this saves reading it
             return False
         return self._earlier.content(place) in self._stored(brought.job)
+
+
+# -- the folders of runs -----------------------------------------------------------------------------------------------
+
+
+class RunFolders:
+    """For a job that starts in `start`. `RUNS` is in `beside`, which differs only if an array's members start apart."""
+
+    def __init__(self, top: Path, start: str, beside: str) -> None:
+        self._top, self._start, self._beside = top, start, beside
+
+    def place(self, path: str, folder: str) -> str:
+        """Where the version of a path goes in this folder of `RUNS`."""
+        is_above = self._start and not path.startswith(f"{self._start}/")
+        if is_above or LocalProject(self._top).obstacle_above(f"{self._beside}/{RUNS}"):
+            return f"{RUNS}/{folder}/{path}"
+        return posixpath.join(self._beside, RUNS, folder, path.removeprefix(f"{self._start}/"))
+
+    def places(self, path: str, folder: str) -> Iterator[str]:
+        """`place`, and then its alternatives. Another cluster may have had a job of the same number."""
+        return (self.place(path, f"{folder}~{number}" if number > 1 else folder) for number in count(1))
+
+    def is_free(self, place: str) -> bool:
+        """The user may have made `RUNS` a link to a larger disk."""
+        above, _, below = place.partition(f"{RUNS}/")
+        return LocalProject(self._top / above / RUNS).is_free(below)
+
+
+def run_folder_of(place: str, *, of_member: bool = False) -> str:
+    """The run's folder that has this path. With `of_member`, its numbered subfolder if there is one."""
+    found = _RUN_FOLDER.match(place)
+    return place if found is None else found[0] if of_member else found[1]

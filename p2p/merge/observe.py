@@ -12,10 +12,10 @@ from enum import Enum, auto
 from functools import cache
 from typing import NamedTuple
 
-from p2p.cli.ledger import Brought, ProjectLedger
-from p2p.cli.run.job_changes import ProjectChanges
-from p2p.cli.run.local_project import LocalProject
-from p2p.cli.run.merging import databases
+from p2p.merge import databases
+from p2p.merge.job_changes import ProjectChanges
+from p2p.merge.ledger import Brought, ProjectLedger
+from p2p.merge.local_project import LocalProject
 from p2p.system import portable
 from p2p.transfer.sending.choose import NEVER_SENT, OF_ENVIRONMENT, folders_above
 from p2p.transfer.sending.own_rules import OwnRules

@@ -1,26 +1,43 @@
-"""Carries out the plan of a merge, and records the result in the ledger. Blocks.
+"""Applies a job's changes to the project by comparing three versions: the upload, the job's, and the one here. Blocks.
 
-A file that has changed since it was observed stays, like any other edit. So does one that cannot be moved aside, unless
-the cluster has it in the job's upload. One step that fails does not stop the others.
+No content that exists only on this machine is lost. The user keeps working while the job runs, and other runs bring
+back files of their own, so the project may have the only copy of any file. A file that is replaced or deleted therefore
+moves aside first, and a file that the user has edited stays where it is.
+
+A merge has four stages:
+
+1. `Merge` reads the project (`observe`), and makes a first `plan` to learn which of the `job_changes` it needs.
+2. `Merge.download` puts those files into a staging folder. No file of the user changes before all of them are there.
+3. `Merge.apply` observes and plans again, because the download may have taken hours.
+4. `_Applier` carries out each step, and records it in the `ledger`. Displaced files go to `other_versions`.
+
+Before a step, the applier checks that its files are still as they were observed. A file that has changed stays, like
+any other edit. So does one that cannot be moved aside, unless the cluster has it in the job's upload. One step that
+fails does not stop the others, and a merge that was interrupted can be repeated.
 """
 
 from __future__ import annotations
 
 import os
 import posixpath
+import shlex
+import shutil
 import stat
-from collections.abc import Callable, Collection, Iterator
+import time
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
 
-from p2p.cli.ledger import Brought, ProjectLedger
-from p2p.cli.run.job_changes import ProjectChanges
-from p2p.cli.run.local_project import LocalProject, move, set_status
-from p2p.cli.run.merging import databases
-from p2p.cli.run.merging.actions import (
+from coordination.http.link import Address
+from p2p.merge import afresh, databases
+from p2p.merge.job_changes import ProjectChanges, WrittenEntry
+from p2p.merge.ledger import Brought, ProjectLedger
+from p2p.merge.local_project import LocalProject, move, set_status
+from p2p.merge.observe import ChangeStamp, Observation, PathOrigin, ProjectObserver
+from p2p.merge.other_versions import BEFORE, MovedVersions, RunFolders
+from p2p.merge.plan import (
     Adopt,
     CopyToRun,
     MergePlan,
@@ -32,16 +49,112 @@ from p2p.cli.run.merging.actions import (
     Step,
     Touch,
     WriteApart,
-    paths_of,
+    as_created,
+    has_new_content,
+    plan,
 )
-from p2p.cli.run.merging.moved_versions import BEFORE, MovedVersions
-from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin
-from p2p.cli.run.run_folders import RunFolders
+from p2p.transfer.content import CHUNK_BYTES, digests_to_copy
+from p2p.transfer.download import Unavailable, fetch_tree
+from p2p.transfer.fetching.landing import STAGING
+from p2p.transfer.fetching.staging import Begin, Chunks, Staging, locked
 from p2p.transfer.sending.choose import folders_above
-from p2p.transfer.tree import Entry
 
-MOST_UNSEEN = 1_000  # of one folder, which may have a dataset
+Shortcut = tuple[str, Address]  # the root of a tree that may have some of the job's files, and where to get it
+_MOST_UNSEEN = 1_000  # of one folder, which may have a dataset
 _CHANGED = "it changed here during the download"
+
+
+class Merge:
+    """Call `download`, then `apply`, within `ProjectLedger.updated`."""
+
+    def __init__(self, changes: ProjectChanges, ledger: ProjectLedger, run: RunToMerge) -> None:
+        self._changes = changes
+        self._ledger = ledger
+        self._run = run
+        self._top = ledger.top
+        self._local = LocalProject(ledger.top)
+        self._staging: Staging | None = None
+        self._wanted = self._needed_files()
+
+    def download(self, address: Address, begin: Begin, shortcuts: Iterable[Shortcut] = ()) -> None:
+        """First takes what it can from the `shortcuts`. Raises Unavailable and OSError, and may then be repeated."""
+        wanted = self._wanted.values()
+        if not wanted:
+            return
+        with locked(self._top):
+            self._staging = Staging(self._top / STAGING, (new.entry for new in wanted))
+            chunks = self._chunks()
+            for root, source in shortcuts:
+                with suppress(Unavailable):
+                    self._staging.download(fetch_tree(root, [source]), source, chunks, begin)
+            for tree in {new.tree.root: new.tree for new in wanted}.values():
+                self._staging.download(tree, address, chunks, begin)
+
+    def apply(self) -> Merged:
+        """Observes the project again, because a download can take hours. Raises OSError."""
+        seen = self._observe()
+        real_databases = {path for path in seen.possible_databases if self._is_database(path, seen)}
+        applier = _Applier(self._changes, self._ledger, self._run, seen, self._wanted, self._staging)
+        merged = applier.apply(self._plan(seen, real_databases))
+        if not merged.failed:
+            if self._changes.is_complete and self._changes.deleted and not self._run.is_apart:
+                self._ledger.results.append(self._run.result)
+            shutil.rmtree(self._top / STAGING, ignore_errors=True)
+        return merged
+
+    def _observe(self) -> Observation:
+        if self._run.is_apart:
+            return Observation(time.time_ns())
+        run, own = self._run, set[str]()
+        if run.is_afresh:
+            own = afresh.own_files(self._ledger, shlex.split(run.command), has_components=run.has_components)
+            own = {path for path in own if self._ledger.files[path].job != run.number}
+        observer = ProjectObserver(
+            self._changes, self._ledger, self._local, run.started_ns, own, is_unasked=run.is_unasked
+        )
+        return observer.observe()
+
+    def _plan(self, seen: Observation, database_paths: Collection[str]) -> MergePlan:
+        if self._run.is_apart:
+            return MergePlan([WriteApart([as_created(self._changes, path, new)]) for path, new in self._wanted.items()])
+        is_repeated = self._run.result in self._ledger.results
+        return plan(self._changes, seen, self._run, database_paths, is_repeated=is_repeated)
+
+    def _needed_files(self) -> dict[str, WrittenEntry]:
+        """Only the download shows which of the job's files are databases, so it covers both cases."""
+        if self._run.is_apart:
+            return self._missing_in_own_folder()
+        seen = self._observe()
+        needed = self._plan(seen, ()).downloads()
+        if seen.possible_databases:
+            needed |= self._plan(seen, seen.possible_databases).downloads()
+        return needed
+
+    def _missing_in_own_folder(self) -> dict[str, WrittenEntry]:
+        folders = RunFolders(self._top, self._changes.start, self._run.start)
+        return {
+            path: new
+            for path, new in sorted(self._changes.written.items())
+            if has_new_content(self._changes, path)
+            and not self._local.has(folders.place(path, self._run.folder), new.entry)
+        }
+
+    def _is_database(self, path: str, seen: Observation) -> bool:
+        """Decides by the content of the local version, or of the job's."""
+        local = [self._top / member for member in databases.members(path) if member in seen.here]
+        entries = [self._wanted[member].entry for member in databases.members(path) if member in self._wanted]
+        staged = [self._top / STAGING / entry.object for entry in entries if entry.is_file]
+        return any(map(databases.has_header, local + staged))
+
+    def _chunks(self) -> Chunks:
+        """The chunks that local files have already. They save the download of a renamed or extended file."""
+        old = ((path, self._changes.uploaded.get(path)) for path in (*self._changes.deleted, *self._wanted))
+        return {
+            digest: (self._top / path, number * CHUNK_BYTES)
+            for path, entry in old
+            if entry is not None and entry.is_file and self._local.has(path, entry)
+            for number, digest in digests_to_copy(entry.content)
+        }
 
 
 @dataclass
@@ -65,24 +178,31 @@ class Merged:
     kept: dict[str, str] = field(default_factory=dict)  # edits of the user, and versions that could not be moved
 
 
-class Downloaded(NamedTuple):
-    paths: Collection[str]
-    take: Callable[[Entry], Path]  # as `Staging.take`
+# -- carrying out a plan -----------------------------------------------------------------------------------------------
 
 
 class _NotMoved(Exception):
     """A version cannot be moved aside, and may be the only copy."""
 
 
-class MergeApplier:
+class _Applier:
+    """Carries out a plan. `staging` has the contents of the `downloaded` paths, and is None if there are none."""
+
     def __init__(
-        self, changes: ProjectChanges, ledger: ProjectLedger, run: RunToMerge, seen: Observation, downloaded: Downloaded
+        self,
+        changes: ProjectChanges,
+        ledger: ProjectLedger,
+        run: RunToMerge,
+        seen: Observation,
+        downloaded: Collection[str],
+        staging: Staging | None,
     ) -> None:
         self._changes = changes
         self._ledger = ledger
         self._run = run
         self._seen = seen
         self._downloaded = downloaded
+        self._staging = staging
         self._top = ledger.top
         self._local = LocalProject(ledger.top)
         self._folders = RunFolders(ledger.top, changes.start, run.start)
@@ -99,7 +219,7 @@ class MergeApplier:
                     self._take(step)
                 except OSError as error:
                     failures = self._merged.not_moved if isinstance(step, CopyToRun) else self._merged.failed
-                    failures.update(dict.fromkeys(paths_of(step), _cause(error)))
+                    failures.update(dict.fromkeys(_paths_of(step), _cause(error)))
         if not self._run.is_apart:
             self._note_created_folders()
         for path, mode, mtime_ns in plan.folders:
@@ -126,7 +246,7 @@ class MergeApplier:
 
     def _take(self, step: Step) -> None:
         match step:
-            case Replace() | WriteApart() if any(new.path not in self._downloaded.paths for new in step.new):
+            case Replace() | WriteApart() if any(new.path not in self._downloaded for new in step.new):
                 raise OSError(_CHANGED)
             case Replace():
                 self._replace_or_keep(step)
@@ -184,7 +304,7 @@ class MergeApplier:
         if step.new:
             self._write_apart(step.new)
         else:
-            self._merged.not_deleted += paths_of(step)
+            self._merged.not_deleted += _paths_of(step)
 
     def _replace(self, step: Replace) -> None:
         """A single file is replaced by one rename, so that its readers never miss it."""
@@ -231,7 +351,8 @@ class MergeApplier:
             target.mkdir(parents=True, exist_ok=True)
             set_status(target, new.mode, new.mtime_ns)
             return
-        draft = self._downloaded.take(new.source.entry)
+        assert self._staging is not None
+        draft = self._staging.take(new.source.entry)
         set_status(draft, new.mode, new.mtime_ns)
         if self._local.is_folder(place):
             for folder, _, _ in os.walk(target, topdown=False):
@@ -239,7 +360,7 @@ class MergeApplier:
         move(draft, target)
 
     def _write_apart(self, files: list[NewFile]) -> None:
-        """They all go to the same folder."""
+        """Writes the files to the run's own folder. A database and its side files get the same one."""
         choices = zip(*(self._folders.places(new.path, self._run.folder) for new in files), strict=True)
         places = next(places for places in choices if all(map(self._fits, files, places)))
         for new, place in zip(files, places, strict=True):
@@ -320,14 +441,15 @@ class MergeApplier:
             self._ledger.note(place, brought)
 
     def _note_created_folders(self) -> None:
-        """If one was here already, it may have results of a local trial, which are easily taken for the job's."""
+        """Records the folders that the job has created. If one existed here already, its other files are reported,
+        because the results of a local trial are easily mistaken for the job's."""
         created = set(filter(self._local.is_folder, self._changes.folders - self._changes.uploaded_folders))
         shared = created & self._seen.here.keys()
         known = self._changes.written.keys() | self._ledger.files.keys()
         entered = self._changes.folders | folders_above(self._ledger.files)
         for folder in sorted(shared):
             if posixpath.dirname(folder) not in shared:
-                self._merged.unseen += islice(self._local.others_in(folder, known, entered), MOST_UNSEEN)
+                self._merged.unseen += islice(self._local.others_in(folder, known, entered), _MOST_UNSEEN)
         for folder in created - shared:  # it may become empty later
             self._ledger.note(folder, self._brought(folder, is_apart=False))
 
@@ -338,3 +460,12 @@ class MergeApplier:
 
 def _cause(error: OSError) -> str:
     return error.strerror or str(error)
+
+
+def _paths_of(step: Step) -> list[str]:
+    """The paths that the job has changed."""
+    if isinstance(step, Replace) and not step.new:
+        return [path for old in step.old for path in old.paths]
+    if isinstance(step, Replace | WriteApart):
+        return [new.path for new in step.new]
+    return [step.path]

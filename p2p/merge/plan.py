@@ -1,4 +1,8 @@
-"""Decides what a merge does with each path. It does no I/O and reads no clock.
+"""Decides what a merge does with each path.
+
+No step discards a version: it either moves the local one aside, or puts the job's into the job's own folder. These
+rules protect the user's files, so they are a pure function that does no I/O and reads no clock. `plan` gets the
+`job_changes` and what `observe` has seen, and returns the steps that `three_way` carries out.
 
 | The version here is | The job has written the path | The job has deleted it |
 |---|---|---|
@@ -8,6 +12,9 @@
 
 A database and its side files count as one version. If the job has started afresh, the files that were withheld from it
 move aside too. Files that the user has edited during the job become newer than its results, as if it had run before.
+
+Deletions are planned first, because they may free a path that the job has written. Writes follow, and times come last,
+because every other step changes the time of a folder. In a step, a mode or a time of None is left as it is.
 """
 
 from __future__ import annotations
@@ -15,22 +22,13 @@ from __future__ import annotations
 import stat
 import unicodedata
 from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from p2p.cli.run.job_changes import ProjectChanges, WrittenEntry, is_same
-from p2p.cli.run.merging.actions import (
-    Adopt,
-    CopyToRun,
-    MergePlan,
-    NewFile,
-    OldFiles,
-    RemoveFolder,
-    Replace,
-    RunToMerge,
-    Touch,
-    WriteApart,
-)
-from p2p.cli.run.merging.databases import holds_data, main_file, members
-from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin, PathState
+from p2p.merge.databases import holds_data, main_file, members
+from p2p.merge.job_changes import ProjectChanges, WrittenEntry, is_same
+from p2p.merge.ledger import Brought
+from p2p.merge.observe import ChangeStamp, Observation, PathOrigin, PathState
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.not_sent import is_of_a_tool
 
@@ -42,12 +40,111 @@ def plan(
     return _Planner(changes, seen, run, databases, is_repeated=is_repeated).plan()
 
 
+# -- the plan, as data -------------------------------------------------------------------------------------------------
+
+
+class RunToMerge(NamedTuple):
+    """`folder` is that of the run in ``p2p-runs``, which is in `start`. With `is_apart`, all its files go there.
+    `result` identifies the attempt, whose deletions are applied only once, because the user may have undone them."""
+
+    result: str
+    number: str
+    command: str
+    submitted_ns: int  # by the leader's clock
+    start: str
+    folder: str
+    is_apart: bool
+    started_ns: int | None = None  # the same moment by this machine's clock, if it was recorded for this project
+    is_afresh: bool = False  # it was submitted with ``--no-continue``
+    has_components: bool = False
+    is_unasked: bool = False  # see `ledger.started_unasked`; all that its upload left out counts as the user's choice
+
+
+class NewFile(NamedTuple):
+    """The job's version of a file, link or empty folder."""
+
+    path: str
+    source: WrittenEntry
+    mode: int | None
+    mtime_ns: int | None
+
+
+class OldFiles(NamedTuple):
+    """A file, or a database with its side files, that moves aside. `owner` is set for `PathOrigin.OTHER_RUN`."""
+
+    paths: list[str]
+    origin: PathOrigin
+    owner: Brought | None = None
+
+
+class Replace(NamedTuple):
+    """Replaces the `old` files entirely or not at all. Without `new` files, it is a deletion."""
+
+    old: list[OldFiles]
+    new: list[NewFile]
+
+
+class WriteApart(NamedTuple):
+    """Writes the files to the run's own folder, and leaves those of the project as they are."""
+
+    new: list[NewFile]
+
+
+class RemoveFolder(NamedTuple):
+    """Removes a folder if it is empty."""
+
+    path: str
+
+
+class Adopt(NamedTuple):
+    """Records a file as the job's, because the job's new content is here already."""
+
+    path: str
+    mode: int | None
+    mtime_ns: int | None
+
+
+class Touch(NamedTuple):
+    """Sets only the permissions or the modification time."""
+
+    path: str
+    mode: int | None
+    mtime_ns: int | None
+
+
+class CopyToRun(NamedTuple):
+    """Copies a file to the moved files of its `owner`. A checkpoint that has moved also needs the files that every run
+    writes alike, such as its configuration."""
+
+    path: str
+    owner: Brought
+
+
+Step = Replace | WriteApart | RemoveFolder | Adopt | Touch | CopyToRun
+
+
+@dataclass
+class MergePlan:
+    steps: list[Step] = field(default_factory=list)
+    folders: list[Touch] = field(default_factory=list)  # after the steps, which change their times
+    not_deleted: list[str] = field(default_factory=list)
+    not_given: set[str] = field(default_factory=set)  # the user's files that the job lacked, and that stay in its way
+    outdating: list[Touch] = field(default_factory=list)  # of the edits that must be newer than the job's files
+
+    def downloads(self) -> dict[str, WrittenEntry]:
+        writing = (step for step in self.steps if isinstance(step, Replace | WriteApart))
+        return {new.path: new.source for step in writing for new in step.new}
+
+
+# -- the rules ---------------------------------------------------------------------------------------------------------
+
+
 def has_new_content(changes: ProjectChanges, path: str) -> bool:
     return path in changes.written and not is_same(changes.written[path].entry, changes.uploaded.get(path))
 
 
 def as_created(changes: ProjectChanges, path: str, source: WrittenEntry) -> NewFile:
-    """It has no mode if the job has left that to the umask, which differs here."""
+    """The job's version as a new file. It has no mode if the job has left that to the umask, which differs here."""
     usual = {mode & ~umask for umask in changes.umasks for mode in (0o666, 0o777)}
     is_chosen = changes.has_modes and source.entry.mode & 0o777 not in usual
     return NewFile(path, source, source.entry.mode if is_chosen else None, source.mtime_ns)
@@ -109,7 +206,8 @@ class _Planner:
             self._plan.not_deleted.append(path)
 
     def _clear_withheld(self) -> None:
-        """Otherwise the next run would find a mixture of two trainings. Written paths are handled later."""
+        """Moves aside the earlier results that a job lacked because it started afresh. Otherwise the next run would
+        find a mixture of two trainings. Written paths are handled later."""
         changes, seen = self._changes, self._seen
         for main in sorted({main_file(path) if main_file(path) in self._databases else path for path in seen.withheld}):
             paths = members(main) if main in self._databases else [main]
