@@ -46,6 +46,6 @@ jobs:
           python -m pytest --noconftest
           tests/cluster/client/test_this_platform.py
           tests/unit/config/test_json_text.py
-          tests/unit/p2p/cli/test_units.py
+          tests/unit/p2p/system/test_units.py
           tests/unit/p2p/client/test_fields.py
           tests/unit/p2p/transfer/fetching/test_results.py

@@ -26,6 +26,7 @@ from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
 from p2p.cli.parallel import prefetching
 from p2p.system.errors import CommandFailed, Usage
+from p2p.system.job_ids import is_whole
 
 ID_LENGTH = 21
 MOST_NAMED = 5
@@ -33,7 +34,6 @@ NAME_LENGTH = 30
 MAX_DIGITS = 18
 LISTING = "list the jobs with p2pctl jobs"
 
-_WHOLE = re.compile(r"[0-9a-hjkmnp-tv-z]{21}(\.[0-9]+)?")  # see `coordination.jobs.ids.new_ids`
 _COMPONENT = re.compile(rf"([^./].*)/({services.NAME.pattern})(\.[0-9]{{1,8}})?")
 
 Ask = Callable[[str], JsonObject]
@@ -177,11 +177,6 @@ def _full_id(text: str, ask: Ask) -> str:
 
 def _numbered(ask: Ask, number: int) -> str | None:
     return next((row["id"] for row in ask(f"/job_ids?number={number}")["ids"]), None)
-
-
-def is_whole(text: str) -> bool:
-    """Whether the text has the form of a full id. The job need not exist."""
-    return _WHOLE.fullmatch(text) is not None
 
 
 def full_ids(client: CliClient, texts: Iterable[str], *, changes: bool = False) -> list[str]:

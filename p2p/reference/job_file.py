@@ -9,9 +9,9 @@ from typing import Any, get_args, get_origin, get_type_hints
 from coordination.jobs.job import JobSpec
 from p2p.api.server.openapi import normalized
 from p2p.cli.submit.command import submit
-from p2p.cli.submit.job_flags import OF_COMMAND, field_of
-from p2p.cli.submit.job_keys import FREE, NEGATED
-from p2p.cli.submit.job_settings import MODIFIERS, OF_RUN
+from p2p.jobfile.job_flags import OF_COMMAND, field_of
+from p2p.jobfile.job_keys import FREE, NEGATED
+from p2p.jobfile.job_settings import MODIFIERS, OF_RUN
 
 Schema = dict[str, Any]
 FILE = Path(__file__).parents[2] / "docs" / "reference" / "job.schema.json"

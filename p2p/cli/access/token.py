@@ -21,8 +21,8 @@ from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, o
 from p2p.cli.client import CliClient, ask_until
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
-from p2p.cli.units import time_of
 from p2p.system.errors import CliError, CommandFailed, Usage
+from p2p.system.units import time_of
 
 app = typer.Typer(help="Rotate the cluster token.", no_args_is_help=True)
 

@@ -11,11 +11,11 @@ from urllib.parse import quote, urlsplit
 import typer
 
 from coordination.wording import clock, count
-from p2p.cli import units
 from p2p.cli.access import confinement, remaining_work
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
+from p2p.system import units
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage users, their roles and their tokens.")

@@ -16,6 +16,7 @@ from coordination.wording import clock, count
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
 from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import plain, say
+from p2p.jobfile import job_start
 from p2p.system.errors import CommandFailed, Usage
 
 if TYPE_CHECKING:
@@ -148,7 +149,7 @@ def _send_folder(client: CliClient, kinds: Kinds, file: Path, folder: str, *, ye
     jobs = [kind.model_dump(exclude_unset=True) for kind in kinds.by_name.values() if folder in kind.folders]
     beside = file.parent if file.is_file() and not file.is_relative_to("/dev") else Path()
     try:
-        working = working_folder.WorkingFolder(working_folder.find(folder, beside))
+        working = working_folder.WorkingFolder(job_start.find_working_dir(folder, beside))
         working.leave_out(file, JOB_FILE)
         fields = working.send(client, jobs, yes=yes, with_times=False)  # or each checkout would be a new definition
     except Usage as error:

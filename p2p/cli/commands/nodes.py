@@ -17,8 +17,8 @@ from p2p.cli.follow import Contact
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
-from p2p.cli.units import time_of
 from p2p.system.errors import CliError, CommandFailed, Usage
+from p2p.system.units import time_of
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5

@@ -13,8 +13,9 @@ from p2p.cli.client import CliClient
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.submit import job_flags, submission
+from p2p.cli.output.terminal import say
 from p2p.cli.submit.job_body import job_of
+from p2p.jobfile import job_flags, job_start
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage recurring jobs.")
@@ -73,23 +74,24 @@ def _job(
     if file is None:
         if not command and kind is None:
             raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
-        job = job_of(job_flags.of_flags({"kind": kind, "secret": secret}).fields, command)
-        if missing := submission.missing_file([job], Path()):
+        job = job_of(job_flags.of_flags({"kind": kind, "secret": secret}, say).fields, command)
+        if missing := job_start.missing_file([job], Path()):
             raise Usage(
                 f"a scheduled command starts in an empty folder, without {missing}",
                 "to upload this folder, write the command and `working-dir: .` into a job file for --file",
             )
         return job
-    from p2p.cli.submit import jobs_file, jobs_folders
+    from p2p.cli.submit import jobs_file
+    from p2p.jobfile import reader
 
     if command or kind or secret:
         raise Usage("--file: cannot be combined with a command, --kind or --secret")
-    found = jobs_file.read(file)
+    found = reader.read(file, note=say)
     if any("component" in job.body for job in found):
         raise Usage(f"--file: a schedule cannot submit a job with components, which {file} has")
     if len(found) != 1:
         raise Usage(f"--file: a schedule has one job; there are {len(found)} in {file}")
-    return jobs_folders.send_folders(client, found, file, yes=yes)[0].body
+    return jobs_file.send_folders(client, found, file, yes=yes)[0].body
 
 
 @command(app, "drop")

@@ -22,12 +22,13 @@ from p2p.cli.complete import a_job
 from p2p.cli.fetch import best_run
 from p2p.cli.fetch.report import FetchReport, check_destination
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
-from p2p.cli.ids import full_id, is_whole
+from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import split_number
 from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, CommandFailed, Usage
+from p2p.system.job_ids import is_whole
 from p2p.transfer.fetching import other_jobs
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.transfer.fetching.job_changes import Ask, JobRecordWatch

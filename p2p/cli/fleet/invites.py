@@ -13,7 +13,7 @@ import typer
 
 from config import documents
 from coordination.wording import clock
-from p2p.cli import transfers, units
+from p2p.cli import transfers
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
 from p2p.cli.fleet.output import KEPT, linked_folders, remaining_profile
 from p2p.cli.output import terminal
@@ -22,6 +22,7 @@ from p2p.deploy import inventory as inventories
 from p2p.deploy import invite as invitation
 from p2p.deploy import join, package
 from p2p.deploy.onhost.protocol import OrderError
+from p2p.system import units
 from p2p.system.errors import CommandFailed, Usage
 
 app = typer.Typer(help="List and revoke the invites for new machines.")

@@ -38,8 +38,8 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
-from p2p.cli.units import time_of
 from p2p.system.errors import CliError, CommandFailed, Usage
+from p2p.system.units import time_of
 
 STREAMS = ("stdout", "stderr", "both")
 MOST_MEMBERS = 64  # gang members shown together: each takes two connections

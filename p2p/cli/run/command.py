@@ -34,10 +34,10 @@ from p2p.cli.run.early_download import EarlyDownload
 from p2p.cli.run.opening import Opening, warnings_of
 from p2p.cli.run.start import CONNECTIONS, start
 from p2p.cli.submit import command as submitting
-from p2p.cli.units import time_of
 from p2p.merge import ledger
 from p2p.system.background import Background
 from p2p.system.errors import CliError, Usage
+from p2p.system.units import time_of
 
 app = typer.Typer()
 _Command = short_help.of(

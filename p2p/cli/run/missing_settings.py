@@ -17,9 +17,9 @@ from p2p.cli.run.opening import Opening
 from p2p.cli.run.shell import ignored, mentions, question, scanning, variables
 from p2p.cli.run.shell.mentions import REPOSITORY, Mentions
 from p2p.cli.run.shell.question import Item
-from p2p.cli.submit import working_folder
-from p2p.cli.submit.job_settings import Body
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.jobfile import job_start
+from p2p.jobfile.job_settings import Body
 from p2p.merge.ledger import ProjectLedger
 from p2p.system import portable
 from p2p.system.errors import Usage
@@ -50,7 +50,7 @@ def settled_folder(
     results = {*ProjectLedger(run.top).files, *shared_rows.collected(run.top)}
     asked: list[Item] = []
     while True:
-        with working_folder.flag_in_errors():
+        with job_start.working_dir_in_errors():
             working = choose()
         items, found = _undecided(run, fields, working, results)
         if not items:

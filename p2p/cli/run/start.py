@@ -19,7 +19,7 @@ from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.received import as_record
 from coordination.jobs.values import ignored_files, start_paths
 from coordination.jobs.values.image_paths import DOCKER
-from p2p.cli import local_node, units
+from p2p.cli import local_node
 from p2p.cli.call import Invocation, JsonObject
 from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import short_id
@@ -30,11 +30,12 @@ from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.shell import piped_input
 from p2p.cli.submit import command as submitting
-from p2p.cli.submit import job_body, job_flags, project_file, submission, working_folder
-from p2p.cli.submit.job_settings import Body, JobSettings
-from p2p.cli.submit.submission import is_other_component
+from p2p.cli.submit import job_body, submission, working_folder
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.jobfile import job_flags, job_start, project_file
+from p2p.jobfile.job_settings import Body, JobSettings, is_other_component
 from p2p.merge import afresh, brought_files, ledger
+from p2p.system import units
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 from p2p.transfer.sending.earlier_run import EarlierRun
@@ -60,7 +61,7 @@ def start(call: Invocation, options: dict[str, Any], *, verbose: bool, p2pctl: s
     """`options` are those of ``submit``, and ``continue``. `p2pctl` is how suggested commands start."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
-    parts, about_file = _with_project_file(job_flags.of_options(options))
+    parts, about_file = _with_project_file(job_body.settings_of_options(options))
     job, *others = (_Job(part, yes=options["yes"]) for part in parts)  # rejects settings before a node is started
     top = job.top
     opening = Opening(top, verbose=verbose)
@@ -115,11 +116,11 @@ class _Job:
             raise Usage("there is no command to run", "p2pctl run -- python train.py")
         self.uploads = given != defaults.OFF and fields.get("folder", True)
         with self._keys_in_errors():
-            submission.under_engine(words, fields)
+            job_start.under_engine(words, fields)
             if not self.uploads:
                 self.top = project.current_folder()
             else:
-                self.top = project.around_here() if given is None else working_folder.find(given).resolve()
+                self.top = project.around_here() if given is None else job_start.find_working_dir(given).resolve()
 
     @contextmanager
     def _keys_in_errors(self) -> Iterator[None]:
@@ -173,10 +174,10 @@ def _with_project_file(flags: JobSettings) -> tuple[list[JobSettings], list[str]
     here, lines = project.current_folder(), list[str]()
     folders = project.folders_up(project.top_of(here), here)
     if (given := flags.fields.get("working_dir", defaults.OFF)) != defaults.OFF:
-        top = working_folder.find(given).resolve()
+        top = job_start.find_working_dir(given).resolve()
         folders = project.folders_up(top, here) or [top]
     folder = next((candidate for candidate in folders if (candidate / project_file.NAME).exists()), folders[0])
-    if parts := project_file.read(folder, lines.append):
+    if parts := project_file.read(folder, lines.append, say):
         lines.append(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
     found = []
     for part in parts or [JobSettings()]:
@@ -209,7 +210,7 @@ def _without_upload(opening: Opening, fields: Body) -> JsonObject:
         outputs = defaults.outputs(fields, "in its working directory")
         opening.detail(outputs.line)
         fields = outputs.under(fields)
-    command = submission.under_engine(fields["command"], fields)
+    command = job_start.under_engine(fields["command"], fields)
     body = job_body.job_of(_without_switches(fields) | {"working_dir": None, "cwd": cwd}, command)
     git_state.add_to([body])
     return body
@@ -257,7 +258,7 @@ class _Upload:
             outputs=["."] if "image" in fields else [path for path in fields["outputs"] if path != defaults.OFF],
             is_on_a_node=cache(self._is_on_a_node),
         )
-        command = submission.under_engine(self._redirect(paths), fields)
+        command = job_start.under_engine(self._redirect(paths), fields)
         continues, resumes = continuation.continues, self._add_brought_files(working, brought, command, continuation)
         values = [value for name, value in fields.items() if name != "command"]
         brought_files.restore_originals(

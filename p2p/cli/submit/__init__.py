@@ -1,1 +1,4 @@
-"""``p2pctl submit`` and ``rerun``: turn flags and job files into the body of ``POST /jobs``. Start with `command`."""
+"""``p2pctl submit`` and ``rerun``: turn flags and job files into the body of ``POST /jobs``, and send it.
+
+Start with `command`. Flags and job files are read by `p2p.jobfile`.
+"""

@@ -14,16 +14,18 @@ import typer
 from coordination.http.connection import new_key
 from coordination.jobs.received import as_submitted
 from coordination.jobs.values.image_paths import follows_docker
-from p2p.cli import short_help, units
+from p2p.cli import short_help
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
 from p2p.cli.client import CliClient
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.job_numbers import numbering
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import grid_options, job_body, job_flags, submission
-from p2p.cli.submit.job_settings import JobSettings, key_of
+from p2p.cli.submit import job_body, submission
 from p2p.cli.submit.submission import Warn
+from p2p.jobfile import job_flags, job_settings, job_start
+from p2p.jobfile.job_settings import JobSettings, key_of
+from p2p.system import units
 from p2p.system.errors import CommandFailed, UnknownResult, Usage
 from p2p.transfer.sending import git_state
 
@@ -518,7 +520,7 @@ def submit(
     creating a duplicate.
     """
     options = dict(locals())
-    flags, seconds = job_flags.of_options(options), time_to_wait(options)
+    flags, seconds = job_body.settings_of_options(options), time_to_wait(options)
     client, has_array, names = call.client(), array is not None, list[str]()
     if wait:
         client.open_ahead(3)  # for stdout, stderr and the job's record
@@ -526,7 +528,7 @@ def submit(
     if file is not None:
         ids, response, has_array, names = _submit_file(client, file, flags, options)
     else:
-        started = submission.under_engine(command or [], flags.fields)
+        started = job_start.under_engine(command or [], flags.fields)
         if (not command and kind is None and not follows_docker(image_mode)) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
         job_body.resolve(client, flags.fields)
@@ -566,7 +568,7 @@ def time_to_wait(options: Mapping[str, Any]) -> float | None:
 
 def _as_written(error: CommandFailed, spelled: Mapping[str, str]) -> CommandFailed:
     """The same error, naming the flag or key that set the field, or else the flag that would set it."""
-    flags = (job_flags.flag_of(parameter.name) for parameter in parameters() if parameter.name != "command")
+    flags = (job_body.flag_of(parameter.name) for parameter in parameters() if parameter.name != "command")
     others = {job_flags.field_of(flag)[0]: f"--{flag}" for flag in flags if flag != "grid-file"}
     name = key_of(error.field, {**others, **spelled})
     if name == error.field:
@@ -592,7 +594,7 @@ def submit_one(
         raise _as_written(error, spelled) from None
     submission.warn_about_missing_folder(client, [body], warn)
     submission.warn_about_open_ports([body], warn)
-    grid_options.print_seeds(client, [body], [response["id"]])
+    submission.print_seeds(client, [body], [response["id"]])
     submission.report_reuse([body], [response["id"]], [response.get("cached", False)])
     return [response["id"]], response
 
@@ -601,7 +603,8 @@ def _submit_file(
     client: CliClient, file: Path, flags: JobSettings, options: Mapping[str, Any]
 ) -> tuple[list[str], SubmittedBatch, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
-    from p2p.cli.submit import jobs_file, jobs_folders
+    from p2p.cli.submit import jobs_file
+    from p2p.jobfile import reader
 
     if options["idempotency_key"] is not None:
         raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
@@ -611,7 +614,7 @@ def _submit_file(
     for_file = {} if "from" in fields else {"best": fields.pop("best", None)}  # else it is about the sources of --from
     job_body.resolve(client, fields)
     flags.fields = fields | for_file | job_body.job_of(fields, [])
-    jobs = jobs_folders.send_folders(client, jobs_file.read(file, flags), file, yes=options["yes"])
+    jobs = jobs_file.send_folders(client, reader.read(file, flags, note=say), file, yes=options["yes"])
     git_state.add_to([job.body for job in jobs])
     submission.warn_about_outputs(job.body for job in jobs)
     with terminal.progress("submitting", total=len(jobs)) as bar:
@@ -619,8 +622,8 @@ def _submit_file(
     jobs.sort(key=lambda job: job.step or 0)
     submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
-    jobs = [job for job in jobs if not submission.is_other_component(job.body)]
-    grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
+    jobs = [job for job in jobs if not job_settings.is_other_component(job.body)]
+    submission.print_seeds(client, (job.body for job in jobs), response["ids"])
     names = [job.body.get("name") or "" for job in jobs if job.step is not None]
     return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs), names
 

@@ -1,4 +1,7 @@
-"""Completes merged settings to the body of ``POST /jobs``: looks up ids, checks paths and uploads the folder."""
+"""Turns the options of a command into settings, and completes merged settings to the body of ``POST /jobs``.
+
+For the latter, it looks up ids, checks paths and uploads the folder.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,29 @@ from typing import TYPE_CHECKING, Any
 from coordination.jobs.values.image_paths import DOCKER
 from p2p.cli.client import CliClient
 from p2p.cli.ids import dependency
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import submission
-from p2p.cli.submit.job_settings import Body, only_fields
+from p2p.jobfile import job_start
+from p2p.jobfile.job_flags import of_flags
+from p2p.jobfile.job_settings import Body, JobSettings, about_array, only_fields
 from p2p.system.errors import CliError, Usage
 
 if TYPE_CHECKING:
     from p2p.cli.submit.working_folder import WorkingFolder
+
+
+def settings_of_options(options: Mapping[str, Any]) -> JobSettings:
+    """The settings in the arguments of the function `submit`. Raises Usage."""
+    flags = {flag_of(name): value for name, value in options.items() if name != "call"}
+    if note := about_array(flags.get("array")):
+        say(note)
+    if flags.get("grid") and flags.get("grid-file"):
+        raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
+    return of_flags(flags, say)
+
+
+def flag_of(parameter: str) -> str:
+    return parameter.rstrip("_").replace("_", "-")
 
 
 def resolve(client: CliClient, fields: Body) -> None:
@@ -38,9 +58,9 @@ def resolve(client: CliClient, fields: Body) -> None:
 def job_of(fields: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> Body:
     """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
     body = only_fields({**fields, "command": list(command) or None})
-    submission.pass_own_secrets_by_name(body)
+    job_start.pass_own_secrets_by_name(body)
     if command and body.get("image_mode") != DOCKER:  # an entry point may take a line of shell
-        submission.check_not_quoted(command)
+        job_start.check_not_quoted(command)
     if "outputs" in body:
         body["outputs"] = submission.declared_outputs(body, command, uploaded)
     return body
@@ -59,8 +79,8 @@ def with_folder(
     the `earlier` one. `working` is that directory, if its files are already chosen."""
     from p2p.cli.submit import working_folder
 
-    with working_folder.flag_in_errors():
-        folder, cwd = working_folder.find(fields["working_dir"]), fields.get("cwd")
+    with job_start.working_dir_in_errors():
+        folder, cwd = job_start.find_working_dir(fields["working_dir"]), fields.get("cwd")
         mode = fields.get("image_mode") or (earlier or {}).get("image_mode")
         in_image = working_folder.in_image(folder, cwd, mode)
         place = None

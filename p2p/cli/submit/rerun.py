@@ -23,8 +23,9 @@ from p2p.cli.job_numbers import short_id
 from p2p.cli.job_specs import Spec
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
-from p2p.cli.submit import job_body, job_flags, submission
-from p2p.cli.submit.job_settings import JobSettings, only_fields
+from p2p.cli.submit import job_body, submission
+from p2p.jobfile import job_settings, job_start
+from p2p.jobfile.job_settings import JobSettings, only_fields
 from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.sending import git_state
 
@@ -61,7 +62,7 @@ def rerun(call: Invocation, id: Id, **options: Any) -> CommandResult:
     The cluster has the code only if the job was submitted with --working-dir. Otherwise the new job runs whatever is in
     its directory now. To continue a failed job from its checkpoint, use `p2pctl retry`.
     """
-    flags, seconds = job_flags.of_options(options), submitting.time_to_wait(options)
+    flags, seconds = job_body.settings_of_options(options), submitting.time_to_wait(options)
     client = call.client()
     earlier, *parts = job_specs.with_components(client, job_specs.read(client, id))
     if "best" in flags.fields:
@@ -92,8 +93,8 @@ def rerun(call: Invocation, id: Id, **options: Any) -> CommandResult:
 
 
 def _again(earlier: Spec, changes: JsonObject, flags: JobSettings) -> JsonObject:
-    if submission.is_other_component(earlier.body):
-        changes = submission.of_other_components(changes)
+    if job_settings.is_other_component(earlier.body):
+        changes = job_settings.of_other_components(changes)
         if "cwd" not in flags.fields and "working_dir" in earlier.body.keys() & changes.keys():
             changes["cwd"] = earlier.body.get("cwd")  # it keeps its own place in a new upload
     body = changed(earlier.body, changes, flags) | {"rerun_of": earlier.id}
@@ -136,13 +137,13 @@ def changes_of(client: CliClient, old: JsonObject, given: JsonObject, *, yes: bo
 def _command(old: JsonObject, given: JsonObject) -> list[str]:
     """The new command, or nothing if it stays. The launcher of --cluster or --torchrun counts as an option."""
     words, before = given.get("command", []), old.get("command", [])
-    launcher = submission.launcher_of(before)
+    launcher = job_start.launcher_of(before)
     if not any(map(given.get, ("cluster", "torchrun", "nproc-per-node"))):
         return [*launcher, *words] if words else []
     if "slurm" in old:
         raise Usage("a Slurm script cannot be run with --cluster or --torchrun")
     keeps_torchrun = "cluster" not in given and launcher[1:2] == ["torchrun"]
-    return submission.under_engine(words or before, {"torchrun": keeps_torchrun} | given)
+    return job_start.under_engine(words or before, {"torchrun": keeps_torchrun} | given)
 
 
 def check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None:

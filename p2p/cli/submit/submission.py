@@ -1,4 +1,4 @@
-"""The parts of a job that ``p2pctl submit`` must work out or check: command, start directory, input and outputs."""
+"""The parts of a job that ``p2pctl submit`` works out or checks, such as its input and outputs, and its warnings."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote
 
-from config import secret_names
 from config.documents import Unreadable, decode
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record, job_path
@@ -20,21 +19,15 @@ from coordination.jobs.values.output_paths import contains
 from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
+from p2p.jobfile.job_settings import is_other_component, with_component_names
+from p2p.jobfile.job_start import start_folder
 from p2p.system import portable
 from p2p.system.errors import CliError, CommandFailed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 MOST_REUSED = 20  # jobs that are reported individually
-MOST_SHARED_CHARS = 130  # of a job's name in those of its components, which have at most 200
-OF_WHOLE_JOB = ("name", "stdin", "publish", "notify")  # only a job's first component inherits them
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
-CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
-_IN_JOB_FOLDER = (
-    "the new job starts in this job's folder, which exists only on this node and is deleted later; "
-    "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
-)
-_BRINGS_FILES = ("cwd", "working_dir", "image", "from", "inputs", "setup", "kind")
 Warn = Callable[[str], None]
 
 _say_once = functools.cache(say)
@@ -54,24 +47,6 @@ def post_components(client: CliClient, bodies: Sequence[dict[str, Any]], key: st
     return submitted | ({"count": record["count"]} if "count" in record else {})
 
 
-def is_other_component(body: Mapping[str, Any]) -> bool:
-    """Whether this is a component other than the first, which stands for the job."""
-    return "of" in body.get("component", ())
-
-
-def of_other_components(changes: dict[str, Any]) -> dict[str, Any]:
-    """Those of the changes to a job that also apply to its components after the first."""
-    return {name: value for name, value in changes.items() if name not in (*OF_WHOLE_JOB, "command")}
-
-
-def with_component_names(bodies: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The components of one job, named ``JOB`` and ``JOB/COMPONENT``. `JOB` defaults to the first component's name."""
-    first, *others = bodies
-    name = first.get("name") or first["component"]["name"]
-    named = [body | {"name": f"{name[:MOST_SHARED_CHARS]}/{body['component']['name']}"} for body in others]
-    return [first | {"name": name}, *named]
-
-
 def declared_outputs(job: Mapping[str, Any], command: Sequence[str], uploaded: Path | None) -> list[str]:
     from p2p.cli.submit import output_options
 
@@ -87,42 +62,6 @@ def declared_outputs(job: Mapping[str, Any], command: Sequence[str], uploaded: P
     return outputs
 
 
-def under_engine(command: Sequence[str], settings: Mapping[str, Any]) -> list[str]:
-    """Prefixes the command with the launcher for Dask, Ray or torchrun (`p2p.features.engines`), if the settings ask
-    for one. It replaces a launcher that the command has, as in the output of ``job --spec``."""
-    cluster, torchrun, per_node = map(settings.get, ("cluster", "torchrun", "nproc-per-node"))
-    if cluster is not None and cluster not in CLUSTERS:
-        raise Usage(f"--cluster: must be {' or '.join(CLUSTERS)}")
-    if cluster is not None and torchrun:
-        raise Usage("--cluster: cannot be combined with --torchrun")
-    if per_node is not None and not torchrun:
-        raise Usage("--nproc-per-node: requires --torchrun")
-    if cluster is None and not torchrun:
-        return list(command)
-    command = command[len(launcher_of(command)) :]
-    if not command:
-        raise Usage(f"--{'torchrun' if torchrun else 'cluster'}: needs a command", "-- python train.py")
-    check_not_quoted(command)
-    many = [] if per_node is None else ["--nproc-per-node", str(per_node)]
-    return ["p2p-engine", cluster or "torchrun", *many, "--", *command]
-
-
-def launcher_of(command: Sequence[str]) -> list[str]:
-    """The words that `under_engine` has put before a command."""
-    return list(command[: command.index("--") + 1]) if "--" in command and command[0] == "p2p-engine" else []
-
-
-def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
-    """Inside a job, moves copies of that job's secrets from `env`, which may be stored in clear, to `secrets`. A short
-    value under another variable stays, because it may be equal by chance."""
-    own = secret_names.by_variable(filter(None, os.environ.get(secret_names.VARIABLE, "").split(",")))
-    for variable, value in list(body.get("env", {}).items()):
-        sources = [variable, *own] if len(value) >= secret_names.SHORTEST_MASKED else [variable]
-        if name := next((own[source] for source in sources if source in own and os.environ.get(source) == value), None):
-            body["env"] = {other: text for other, text in body["env"].items() if other != variable}
-            body["secrets"] = {variable: name} | body.get("secrets", {})
-
-
 def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: Iterable[bool]) -> None:
     """Prints which jobs of a batch were not created because of `cache`."""
     reused = [
@@ -135,6 +74,16 @@ def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: I
         reused[0] += "; to refresh one: p2pctl rerun ID"
     for line in reused:
         say(line)
+
+
+def print_seeds(client: CliClient, bodies: Iterable[Mapping[str, Any]], ids: Sequence[str]) -> None:
+    """Prints the seed that the leader chose for each job that draws samples without one."""
+    for body, id in zip(bodies, ids, strict=True):
+        if body.get("samples") and body.get("seed") is None:
+            text = f"`p2pctl job {id}` shows the seed of the samples"
+            with suppress(CliError, KeyError):  # the job is submitted, so its id must still be printed
+                text = f"the samples of {id} were drawn with seed {client.get(f'/jobs/{id}')['seed']}"
+            say(text)
 
 
 def warn_about_outputs(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
@@ -198,43 +147,9 @@ def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[byt
     return None
 
 
-def check_not_quoted(command: Sequence[str]) -> None:
-    """Raises Usage if the whole command is one quoted argument. No program has such a name, and the job would fail only
-    after three attempts."""
-    first, blank, _ = command[0].partition(" ")
-    if len(command) == 1 and blank and "/" not in first:
-        raise Usage(
-            f"'{command[0][:80]}' is a single argument, and no program has that name",
-            f"without the quotes: -- {first} …; for a line of shell: -- sh -c '…'",
-        )
-
-
 def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool, image_mode: str | None = None) -> str | None:
-    """Where a job's process starts: the current folder, as with HyperQueue and Slurm, because ``python train.py`` is
-    not found elsewhere. None means the job's own folder on its node: with --no-cwd, and for a job whose command comes
-    from its kind. No node has the folders of a client on macOS or Windows, so there `cwd` is a path on the node.
-    With an `image_mode` like Docker's, it is a path in the container."""
-    if no_cwd and cwd is not None:
-        raise Usage("--no-cwd: cannot be combined with --cwd")
-    if no_cwd or (cwd is None and not has_command):
-        return None
-    if not portable.LINUX or follows_docker(image_mode):
-        return cwd
-    try:
-        if cwd is not None and (cwd == "~" or cwd.startswith("~/")):
-            return cwd  # quoted in the shell: it means the home of the node's user
-        start = Path.cwd() / (cwd or "")
-    except FileNotFoundError:
-        raise Usage("--cwd: the current folder is gone", "change to another directory, or use --no-cwd") from None
-    if is_in_job_folder(start):
-        _say_once(_IN_JOB_FOLDER)
-    return str(start)
-
-
-def is_in_job_folder(path: str | Path) -> bool:
-    """Whether this process is part of a job, and `path` is in that job's own folder."""
-    folder = os.environ.get("P2P_JOB_DIR")
-    return bool(folder and Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)))
+    """Calls `start_folder`, and prints its note only once."""
+    return start_folder(cwd, _say_once, no_cwd=no_cwd, has_command=has_command, image_mode=image_mode)
 
 
 def note_on_inputs(body: Mapping[str, Any]) -> str | None:
@@ -254,15 +169,6 @@ def note_on_inputs(body: Mapping[str, Any]) -> str | None:
                 "add --working-dir . to upload the current directory"
             )
     return None
-
-
-def missing_file(jobs: Iterable[Mapping[str, Any]], beside: Path) -> str:
-    """The program or script in `beside` that the first job without files would run, or ""."""
-    job = next((job for job in jobs if not any(map(job.get, _BRINGS_FILES))), {})
-    for word in job.get("command", ())[:2]:
-        if not word.startswith("/") and os.path.isfile(beside / word):  # noqa: PTH113 - never raises
-            return str(word)
-    return ""
 
 
 def sources_of(client: CliClient, given: Mapping[str, Any], best: str | None) -> dict[str, dict[str, Any]]:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import difflib
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,8 @@ from p2p.cli import transfers
 from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import local_files, source_files
+from p2p.cli.submit import local_files
+from p2p.jobfile import source_files
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
 from p2p.transfer.project_manifest import ProjectManifest
@@ -28,22 +28,6 @@ from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import BadTree
 
 MOST_COMPARED = 10_000  # paths, to suggest one
-
-
-def find(given: str, base: Path | None = None) -> Path:
-    """The folder `given`, relative to `base` or the current one. Raises Usage, without a flag's name."""
-    if not given:
-        raise Usage("is empty", "use . for the current directory")
-    try:
-        folder = (base or Path()) / Path(given).expanduser()
-    except RuntimeError:
-        raise Usage(f"cannot resolve the home directory in {given}") from None
-    if not folder.is_dir():
-        what = "is a file, not a folder" if folder.exists() else "does not exist"
-        raise Usage(f"{given} {what}")
-    if folder.resolve() == folder.resolve().parent:
-        raise Usage("/ is the whole machine", "name the folder that the job needs")
-    return folder
 
 
 def in_image(folder: Path, cwd: str | None, image_mode: str | None) -> str | None:
@@ -72,16 +56,6 @@ def place_in(folder: Path, cwd: str | None, *, no_cwd: bool, has_command: bool) 
             return None
         raise Usage(f"--cwd: {cwd} is not in the folder that is sent", "give a path inside it") from None
     return place if place != "." else None
-
-
-@contextmanager
-def flag_in_errors() -> Iterator[None]:
-    """Adds ``--working-dir`` to a Usage that names no flag."""
-    try:
-        yield
-    except Usage as error:
-        error.sentence = error.sentence if error.sentence.startswith("-") else f"--working-dir: {error.sentence}"
-        raise
 
 
 class WorkingFolder(WorkingDir):

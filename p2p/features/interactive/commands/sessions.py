@@ -20,8 +20,9 @@ from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
-from p2p.cli.submit import job_body, job_flags, submission
-from p2p.cli.submit.job_settings import JobSettings
+from p2p.cli.submit import job_body, submission
+from p2p.jobfile import job_start
+from p2p.jobfile.job_settings import JobSettings
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 
@@ -36,12 +37,12 @@ def reject_options(options: Mapping[str, Any], id: str) -> None:
     """Raises Usage if an option describes a new job."""
     for name, value in options.items():
         if value != _SUBMIT[name].default and value != []:
-            raise Usage(f"--{job_flags.flag_of(name)}: applies to a new job, and {id} exists already")
+            raise Usage(f"--{job_body.flag_of(name)}: applies to a new job, and {id} exists already")
 
 
 def flags_of(client: CliClient, options: Mapping[str, Any]) -> JobSettings:
     """The settings of an interactive job with these options. Raises CliError."""
-    flags = job_flags.of_options({**options, "interactive": True})
+    flags = job_body.settings_of_options({**options, "interactive": True})
     job_body.resolve(client, flags.fields)
     return flags
 
@@ -74,7 +75,7 @@ def empty_folder(client: CliClient) -> JsonObject:
     from p2p.cli.submit import working_folder
 
     with tempfile.TemporaryDirectory() as folder:
-        sent = working_folder.WorkingFolder(working_folder.find(folder)).send(client, yes=True, with_times=False)
+        sent = working_folder.WorkingFolder(job_start.find_working_dir(folder)).send(client, yes=True, with_times=False)
     return {"working_dir": sent["working_dir"]}
 
 

@@ -14,8 +14,8 @@ from config.documents import Unreadable
 from config.units import InvalidValue, seconds
 from coordination.pools.names import POOL_NAME
 from coordination.pools.resources import PoolResources
-from p2p.cli import units
 from p2p.cli.call import Invocation, flag, option
+from p2p.system import units
 from p2p.system.errors import Usage
 
 T = TypeVar("T")

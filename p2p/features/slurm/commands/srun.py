@@ -11,7 +11,6 @@ from typing import Any
 
 from config.documents import Unreadable, decode
 from coordination.jobs.values.slurm import NOWHERE
-from p2p.cli import units
 from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
@@ -20,6 +19,7 @@ from p2p.cli.submit.submission import MAX_STDIN_BYTES
 from p2p.features.slurm.commands.options import GLOBAL, OF_THE_STEP, GivenOptions, JobOptions
 from p2p.features.slurm.in_job.getopt import InvalidOption, ValueRule
 from p2p.features.slurm.in_job.srun_options import StepOptions
+from p2p.system import units
 from p2p.system.errors import Usage
 
 INPUT_WAIT_SECONDS = 1.0  # programs often leave a pipe open on which they never write

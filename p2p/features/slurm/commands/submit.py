@@ -15,7 +15,7 @@ from coordination.jobs.values.slurm import NOWHERE, PROGRAM, SubmittedScript
 from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import job_flags, submission
+from p2p.cli.submit import submission
 from p2p.cli.submit.job_body import job_of, with_folder
 from p2p.cli.submit.output_options import InvalidOutput
 from p2p.features.slurm import job_copy
@@ -25,6 +25,7 @@ from p2p.features.slurm.commands.options import JobOptions
 from p2p.features.slurm.commands.request import SlurmJobRequest, labels_of
 from p2p.features.slurm.commands.script import ParsedScript
 from p2p.features.slurm.in_job import file_names, lists, values
+from p2p.jobfile import job_flags, job_start
 from p2p.system.errors import CliError, CommandFailed
 from p2p.transfer.sending import git_state
 
@@ -124,7 +125,7 @@ def _environment(job: JobOptions, flags: dict[str, Any], script: ParsedScript, *
     if found.invalid:
         say(f"not exported, as they are too long or not UTF-8: {', '.join(found.invalid)}")
     sent = {"env": {name: value for name, value in found.variables.items() if name not in secret}}
-    submission.pass_own_secrets_by_name(sent)
+    job_start.pass_own_secrets_by_name(sent)
     flags["secret"] += map("=".join, sent.get("secrets", {}).items())
     flags["env"] = [f"{name}={sent['env'].pop(name)}" for name in list(sent["env"]) if name.startswith("P2P_")]
     return sent["env"]
@@ -147,7 +148,7 @@ def _assignments(name: str) -> list[str]:
 
 def _placed(client: CliClient, job: JobOptions, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
     """The body of the job, with the directory in which it starts."""
-    fields = job_flags.of_flags(flags | {"cwd": job.text("chdir"), "working-dir": job.text("working-dir")}).fields
+    fields = job_flags.of_flags(flags | {"cwd": job.text("chdir"), "working-dir": job.text("working-dir")}, say).fields
     if "working_dir" in fields:
         return with_folder(client, fields, command, yes=job.text("yes") is not None)
     body = job_of(fields | {"cwd": submission.folder_of(job.text("chdir"), no_cwd=False, has_command=True)}, command)
@@ -159,7 +160,7 @@ def _files(job: JobOptions, here: str | None, *, uploaded: bool) -> dict[str, An
     """The fields of `SubmittedScript` for its files. An uploaded working directory is deleted with the job, so its logs
     go to $P2P_OUTPUT_DIR."""
     usual = file_names.ARRAY if job.text("array") is not None else file_names.JOB
-    if here is not None and submission.is_in_job_folder(Path(here, job.text("chdir") or "")):
+    if here is not None and job_start.is_in_job_folder(Path(here, job.text("chdir") or "")):
         usual = NOWHERE  # a job may not write into the folder of another; `p2pctl logs` has the output
     mode = {"": "", "a": "append", "t": "truncate"}.get((job.text("open-mode") or "")[:1].lower())
     if mode is None:

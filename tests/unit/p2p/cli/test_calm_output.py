@@ -19,8 +19,9 @@ from p2p.cli.output import cluster as show_cluster
 from p2p.cli.output import events as show_events
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import results, terminal
-from p2p.cli.submit import jobs_file, project_file
+from p2p.cli.output.terminal import say
 from p2p.cli.top import picture
+from p2p.jobfile import project_file, reader
 from p2p.system.errors import CommandFailed, TargetUnreachable
 from tests.support.ports import free_port
 
@@ -155,9 +156,9 @@ def test_number_as_array_of_a_file_is_explained(
     value: str, note: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (path := tmp_path / "p2p.yaml").write_text(f"command: [date]\narray: {value}\n")
-    jobs_file.read(path)
+    reader.read(path, note=say)
     said = [capsys.readouterr().err]
-    project_file.read(tmp_path)
+    project_file.read(tmp_path, say, say)
     for text in (*said, capsys.readouterr().err):
         assert note in text and text.count("\n") == bool(note)
 
@@ -168,7 +169,7 @@ def test_file_job_that_starts_without_its_script_is_explained(
     (tmp_path / "train.py").touch()
     for more, is_noted in (("", True), ("cwd: .", False), ("working_dir: .", False)):
         (path := tmp_path / "job.yaml").write_text(f"command: [python, train.py]\n{more}")
-        jobs_file.read(path)
+        reader.read(path, note=say)
         assert ("empty folder, without train.py" in capsys.readouterr().err) == is_noted
 
 

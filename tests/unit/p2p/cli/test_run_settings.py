@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from p2p.cli.output.terminal import say
 from p2p.cli.run import missing_settings
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.shell import question, scanning
-from p2p.cli.submit import job_flags, jobs_file
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.jobfile import job_flags, reader
 from p2p.merge.ledger import Brought, ProjectLedger
 from p2p.system.errors import Usage
 
@@ -29,7 +30,7 @@ class Project:
 
     def settle(self, *command: str, inputs=(), is_shared: bool = False, **given) -> set[str]:
         """Returns the paths of the upload."""
-        fields = {"env": {}} | job_flags.of_flags(given).fields
+        fields = {"env": {}} | job_flags.of_flags(given, say).fields
         run = missing_settings.ProjectRun(self.top, "", command, inputs, lambda folder: is_shared)
         working = missing_settings.settled_folder(Opening(self.top), run, fields, lambda: WorkingFolder(self.top))
         self.env = list(map("=".join, fields["env"].items()))
@@ -232,4 +233,4 @@ def test_variable_that_an_image_gets_as_an_argument_is_explained() -> None:
 
 def test_continue_in_a_job_file_sets_no_field(tmp_path: Path) -> None:
     (tmp_path / "p2p.yaml").write_text("continue: true\ncommand: date")
-    assert jobs_file.read(tmp_path / "p2p.yaml")[0].body == {"command": ["date"]}
+    assert reader.read(tmp_path / "p2p.yaml", note=say)[0].body == {"command": ["date"]}

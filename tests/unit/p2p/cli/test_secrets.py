@@ -6,8 +6,9 @@ from config.credentials import is_credential
 from config.secret_names import check_value
 from p2p.cli.access.secret_input import value_in
 from p2p.cli.access.secrets import MOST_READ, _text_of
+from p2p.cli.output.terminal import say
 from p2p.cli.submit.job_body import job_of
-from p2p.cli.submit.job_flags import of_flags
+from p2p.jobfile.job_flags import of_flags
 
 
 @pytest.mark.parametrize(
@@ -88,7 +89,9 @@ def test_unusable_assignment_is_rejected_without_showing_a_value(text, message):
 def test_job_passes_its_secrets_on_by_name(monkeypatch):
     for variable, value in {"P2P_SECRETS": "KEY=prod,PIN=PIN", "KEY": "hf_value", "PIN": "1"}.items():
         monkeypatch.setenv(variable, value)
-    body = job_of(of_flags({"env": ["KEY", "COPY=hf_value", "PIN", "SEED=1"], "secret": ["OTHER"]}).fields, ["true"])
+    body = job_of(
+        of_flags({"env": ["KEY", "COPY=hf_value", "PIN", "SEED=1"], "secret": ["OTHER"]}, say).fields, ["true"]
+    )
     assert body["env"] == {"SEED": "1"}
     assert body["secrets"] == {"KEY": "prod", "COPY": "prod", "PIN": "PIN", "OTHER": "OTHER"}
     assert job_of({"env": {"KEY": "another"}}, ["true"]) == {"env": {"KEY": "another"}, "command": ["true"]}

@@ -10,9 +10,10 @@ import jsonschema_rs
 import pytest
 
 from config import documents
-from p2p.cli.submit import job_keys
-from p2p.cli.submit.job_flags import REPEATABLE, field_of
-from p2p.cli.submit.job_settings import MODIFIERS, JobSettings
+from p2p.cli.output.terminal import say
+from p2p.jobfile import job_keys
+from p2p.jobfile.job_flags import REPEATABLE, field_of
+from p2p.jobfile.job_settings import MODIFIERS, JobSettings
 from p2p.reference import job_file
 from tests.support.nodes import ROOT
 
@@ -34,7 +35,7 @@ def test_every_flag_of_submit_is_a_key() -> None:
     assert {"gpus", "from", "not-preemptible", *MODIFIERS} <= flags.keys()
     for flag, (kind, _) in flags.items():
         try:
-            job_keys.read({flag: None}, Path(), JobSettings())
+            job_keys.read({flag: None}, Path(), JobSettings(), say)
         except job_keys.BadKey as error:
             assert "unknown key" not in str(error)
         if field_of(flag)[1] is not None:

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from p2p.cli.client import CliClient
-from p2p.cli.submit import jobs_file
+from p2p.cli.output.terminal import say
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.jobfile import reader
 from p2p.system.errors import CommandFailed, Usage
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
@@ -134,11 +135,11 @@ def test_sbatch_names_its_option_in_an_error_from_the_node(monkeypatch: pytest.M
 )
 def test_outputs_in_a_job_file_are_read_as_written(tmp_path: Path, text: str, expected: list[str] | None) -> None:
     (tmp_path / "jobs").write_text(text)
-    assert jobs_file.read(tmp_path / "jobs")[-1].body.get("outputs") == expected
+    assert reader.read(tmp_path / "jobs", note=say)[-1].body.get("outputs") == expected
 
 
 @pytest.mark.parametrize(("value", "line"), [("~", 2), ("\n- out\n- /tmp", 4)])
 def test_a_job_file_error_names_the_line_of_the_output(tmp_path: Path, value: str, line: int) -> None:
     (tmp_path / "jobs").write_text(f"command: [a]\noutputs: {value}\n")
     with pytest.raises(Usage, match=f"jobs:{line}: outputs.* must be a relative path"):
-        jobs_file.read(tmp_path / "jobs")
+        reader.read(tmp_path / "jobs", note=say)

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from p2p.cli.submit import command as submit
-from p2p.cli.submit import job_flags, rerun
-from p2p.cli.submit.job_settings import JobSettings
+from p2p.cli.submit import job_body, rerun
+from p2p.jobfile.job_settings import JobSettings
 from p2p.system.errors import Usage
 
 Body = dict[str, Any]
@@ -23,7 +23,7 @@ def test_rerun_has_the_options_of_submit_and_none_of_them_changes_a_job_by_defau
     own, shared = (inspect.signature(function).parameters for function in (rerun.rerun, submit.submit))
     assert (own.keys() - shared.keys(), shared.keys() - own.keys()) == ({"id"}, {"file"})
     defaults = {name: parameter.default for name, parameter in shared.items()}
-    assert job_flags.of_options(defaults).fields == {}
+    assert job_body.settings_of_options(defaults).fields == {}
 
 
 def test_new_dependencies_replace_those_of_the_earlier_job() -> None:

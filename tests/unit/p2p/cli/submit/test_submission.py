@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2p.cli.submit.job_body import job_of
-from p2p.cli.submit.submission import under_engine
+from p2p.jobfile.job_start import under_engine
 from p2p.system.errors import Usage
 
 

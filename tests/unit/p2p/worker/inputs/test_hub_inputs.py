@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from coordination.jobs.field_types import inputs_by_path
-from p2p.cli import units
 from p2p.features.slurm.commands.exports import exported
 from p2p.runner.containers import hub_home
+from p2p.system import units
 from p2p.system.tasks import cancel_all
 from p2p.transfer.sending.scan import scan
 from p2p.worker.attempt.job_spec import ClaimedSpec

@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 
 from p2p.cli.client import CliClient
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import jobs_file
-from p2p.cli.submit.jobs_folders import send_folders
+from p2p.cli.submit.jobs_file import send_folders
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.jobfile import reader
 from p2p.system.errors import Usage
 
 NOBODY = CliClient("http://nobody", None)  # never receives a request
@@ -26,7 +28,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def sent(file: Path, text: str | bytes) -> list[dict[str, Any]]:
     """Return the job bodies that a file with this content produces."""
     file.write_bytes(text.encode() if isinstance(text, str) else text)
-    return [job.body for job in jobs_file.read(file)]
+    return [job.body for job in reader.read(file, note=say)]
 
 
 @pytest.mark.parametrize("word", ["NO", "010", "12:30", "1.10", "1e-4", "0x1f", "2026-01-31", "true", "7", "1.5"])
@@ -164,7 +166,7 @@ def test_file_without_jobs_is_rejected(file: Path, text: str) -> None:
 def test_dependency_with_a_condition_is_linked_to_the_earlier_job(tmp_path: Path) -> None:
     file = tmp_path / "jobs.yaml"
     file.write_text('- command: [a]\n- command: [b]\n  depends_on: ["#0:ended"]\n')
-    assert jobs_file.read(file)[1].body["depends_on"] == ["#0:ended"]
+    assert reader.read(file, note=say)[1].body["depends_on"] == ["#0:ended"]
     assert [jobs_file._link(dep, ["x", "y"]) for dep in ("#1:failed", "#3:ended", "x:ended")] == [
         "y:failed",
         "#1:ended",
@@ -191,7 +193,7 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
     rows += ["- {command: [a], working_dir: ~/mine}", "- {command: [a], working_dir: ~}", "- {command: [a]}"]
     file.write_text("\n".join([*rows, f"- {{command: [a], working_dir: {'e' * 64}}}"]))
     monkeypatch.chdir("/")  # folders are relative to the jobs file
-    jobs = send_folders(NOBODY, jobs_file.read(file), file, yes=False)
+    jobs = send_folders(NOBODY, reader.read(file, note=say), file, yes=False)
     assert went == [file.parent / "code", file.parent / "home/mine", file.parent / "home"]
     assert [job.body.get("working_dir", "")[:1] for job in jobs[999:]] == ["1", "2", "3", "", "e"]
     assert jobs[0].body["cwd"] == "sub"
@@ -212,6 +214,6 @@ def test_invalid_folder_or_input_is_named_with_its_line(file: Path, lines: list[
     (file.parent / "code").mkdir()
     file.write_text("\n  ".join(["- command: [a]\n- command: [b]", *lines]))
     with pytest.raises(Usage) as refused:
-        send_folders(NOBODY, jobs_file.read(file), file, yes=False)
+        send_folders(NOBODY, reader.read(file, note=say), file, yes=False)
     assert refused.value.sentence.startswith(f"--file: {file}:{line}: job #1: ")
     assert words in refused.value.sentence

@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submit
-from p2p.cli.submit import job_flags, jobs_file, project_file
-from p2p.cli.submit.job_keys import arguments_of
+from p2p.cli.submit import job_body
+from p2p.jobfile import project_file, reader
+from p2p.jobfile.job_keys import arguments_of
 from p2p.system.errors import Usage
 
 
@@ -25,7 +27,7 @@ def options(**given: Any) -> dict[str, Any]:
 
 def sent(file: Path, text: str, **given: Any) -> list[dict[str, Any]]:
     file.write_text(text)
-    return [job.body for job in jobs_file.read(file, job_flags.of_options(options(**given)))]
+    return [job.body for job in reader.read(file, job_body.settings_of_options(options(**given)), note=say)]
 
 
 def test_flag_names_set_the_same_fields(file: Path) -> None:
@@ -101,7 +103,7 @@ def test_flags_override_every_job_and_keep_the_order_of_steps(file: Path) -> Non
 
 
 def test_project_file_with_several_jobs_is_left_to_submit(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert project_file.read(file.parent) == []
+    assert project_file.read(file.parent, say, say) == []
     file.write_text("- command: a\n- command: b")
-    assert project_file.read(file.parent) == []
+    assert project_file.read(file.parent, say, say) == []
     assert "it has 2 jobs" in capsys.readouterr().err

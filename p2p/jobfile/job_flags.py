@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import operator
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
 from typing import Any
 
+from config.documents import Unreadable
 from coordination.jobs.values import sources
-from p2p.cli import units
-from p2p.cli.output.terminal import say
-from p2p.cli.submit import grid_options
-from p2p.cli.submit.job_settings import NO_FIELDS, JobSettings, about_array
+from p2p.jobfile.job_settings import NO_FIELDS, JobSettings
+from p2p.jobfile.job_start import Note
+from p2p.system import units
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
 
@@ -22,17 +23,7 @@ OF_COMMAND = ("file", "wait", "within", "yes", "idempotency-key")  # flags that 
 _SWITCHES = ("stdin", "no-folder", "no-cwd", "torchrun")  # they are false if they are not given
 
 
-def of_options(options: Mapping[str, Any]) -> JobSettings:
-    """The settings in the arguments of the function `submit`. Raises Usage."""
-    flags = {flag_of(name): value for name, value in options.items() if name != "call"}
-    if note := about_array(flags.get("array")):
-        say(note)
-    if flags.get("grid") and flags.get("grid-file"):
-        raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
-    return of_flags(flags)
-
-
-def of_flags(flags: Mapping[str, Any]) -> JobSettings:
+def of_flags(flags: Mapping[str, Any], note: Note) -> JobSettings:
     """`flags` has values by the flag's name without dashes, and None if it is not given. Raises Usage."""
     settings = JobSettings()
     for flag, given in flags.items():
@@ -42,7 +33,8 @@ def of_flags(flags: Mapping[str, Any]) -> JobSettings:
         outer, _, name = path.rpartition(".")
         into = settings.fields.setdefault(outer, {}) if outer else settings.fields
         try:
-            into[name] = given if parse is None else parse(given)
+            value = given if parse is None else parse(given)
+            into[name] = grid_rows(value, note) if flag == "grid-file" else value
         except ValueError as error:
             raise Usage(f"--{flag}: {error}") from None
         if flag != "command":
@@ -50,8 +42,32 @@ def of_flags(flags: Mapping[str, Any]) -> JobSettings:
     return settings
 
 
-def flag_of(parameter: str) -> str:
-    return parameter.rstrip("_").replace("_", "-")
+def grid_rows(path: Path, note: Note) -> list[dict[str, str]]:
+    """The runs of ``--grid-file``. Raises InvalidValue."""
+    from p2p.jobfile import (
+        grid_file,
+        source_files,  # a plain `submit` starts faster without them
+    )
+
+    try:
+        return source_files.remember(path, grid_file.read(path, lambda line: note(f"{path}: {line}")))
+    except Unreadable as error:
+        raise units.InvalidValue(error.at(path)) from None
+    except OSError as error:
+        raise units.InvalidValue(f"{path}: {error.strerror}") from None
+
+
+def _grid_axes(words: Iterable[str]) -> dict[str, str]:
+    """``["lr=1e-3,1e-2"]`` -> ``{"lr": "1e-3,1e-2"}``. The node splits the values."""
+    found: dict[str, str] = {}
+    for word in words:
+        name, sign, values = word.partition("=")
+        if not sign or not name:
+            raise units.InvalidValue(f"must be NAME=VALUES, such as lr=1e-3,1e-2, not {word[:40]!r}")
+        if name in found:
+            raise units.InvalidValue(f"{name} is given twice; list all its values in one flag: {name}=A,B")
+        found[name] = values
+    return found
 
 
 def _metrics(words: list[str]) -> Any:
@@ -64,7 +80,7 @@ Target = tuple[str, Callable[[Any], Any] | None]  # the path of the field, and t
 
 # A flag takes one value and sets the field of the same name, unless it is listed here.
 SINGLE: dict[str, Target] = {
-    "grid-file": ("grid", grid_options.rows),
+    "grid-file": ("grid", Path),  # `grid_rows` then reads the file
     "cpus": ("requires.cpus", None),
     "memory": ("requires.memory_mb", units.mib),
     "disk": ("requires.disk_mb", units.mib),
@@ -87,7 +103,7 @@ SINGLE: dict[str, Target] = {
 }
 REPEATABLE: dict[str, Target] = {
     "param": ("params", units.scalars),
-    "grid": ("grid", grid_options.axes),
+    "grid": ("grid", _grid_axes),
     "label": ("requires.labels", units.pairs),
     "not-label": ("requires.not_labels", units.pairs),
     "not-node": ("requires.not_nodes", units.listed),

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import units
+from p2p.system import units
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ _FILLED_IN_LATER = re.compile(r"\{[\w.-]+\}")
 _read: dict[Path, Any] = {}
 
 
-def note(path: Path, content: Content) -> Content:
+def remember(path: Path, content: Content) -> Content:
     """`content` is what the file was parsed to, and is returned."""
     _read[path.absolute()] = content
     return content

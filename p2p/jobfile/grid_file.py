@@ -1,4 +1,4 @@
-"""``submit --grid-file``: reads a table of runs as spreadsheets save it.
+"""Reads the table of runs of ``--grid-file``, as spreadsheets save it.
 
 The header names the columns, and each further row is one run. Cells stay text. The one exception is a decimal comma,
 which becomes a point because programs expect one. Whatever the reader changes or skips is reported as a note.
@@ -6,6 +6,9 @@ which becomes a point because programs expect one. Whatever the reader changes o
 The separator may be a comma, a semicolon, a tab or ``|``, and a first line ``sep=;`` overrides its detection. Blank
 rows and columns, titles above the header and the index column of pandas are skipped. A workbook must be saved as CSV
 first.
+
+`read` finds the separator, then the header, and then the columns. It decides about decimal commas last, for the whole
+file, because one cell such as ``64,128`` could also be a list.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import json
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -27,7 +30,7 @@ from config.documents import Unreadable
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.values.grid_syntax import MAX_NAMES, NAME, Rows, check_names, too_many_rows
 from coordination.wording import count, few
-from p2p.cli.submit import decimal_marks
+from p2p.jobfile.job_start import Note
 
 MOST_BYTES = 4 << 20
 SEPARATORS = ",;\t|"
@@ -40,8 +43,12 @@ _COLOUR = re.compile(r"#[0-9a-fA-F]{6}")
 _TOTAL = re.compile(r"(grand )?totals?:?", re.IGNORECASE)
 _INDEX = re.compile(r"[0-9]+")
 _SPACED = re.compile("[+-]?[0-9]{1,3}(?:[\u00a0\u202f][0-9]{3})+(?:[,.][0-9]+)?")
+_WITHOUT_COMMA = re.compile(r"[+-]?[0-9]*(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?")
+_COMMA = re.compile(r"[+-]?[0-9]+,[0-9]+(?:[eE][+-]?[0-9]+)?")
+_ONLY_DECIMAL = re.compile(r"[+-]?0,[0-9]{2,}|.*[eE].*")  # unlike 64,128 or 1,000
+_GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}(?:\.[0-9]{3})+(?:,[0-9]+)?")
 
-Note = Callable[[str], None]
+_Columns = dict[str, list[str]]
 
 
 class _Row(NamedTuple):
@@ -70,7 +77,7 @@ def read(path: Path, note: Note) -> Rows:
     columns = _columns(header, runs, note)
     if _TOTAL.fullmatch(runs[-1].cells[0]):
         note(f"line {runs[-1].line} looks like a row of totals, and is a run; to skip it, start it with #")
-    decimal_marks.use_points(columns, [run.line for run in runs], separator, note)
+    _use_decimal_points(columns, [run.line for run in runs], separator, note)
     for name, cells in columns.items():
         if "" in cells:
             note(f"{name} is empty in line {runs[cells.index('')].line}, and is passed as empty text")
@@ -150,7 +157,7 @@ def _without_comments(runs: list[_Row], note: Note) -> list[_Row]:
     if runs and not plain:
         note("every run starts with #, which is passed as part of its first value")
         return runs
-    has_words = not all(decimal_marks.WITHOUT_COMMA.fullmatch(run.cells[0]) for run in plain)
+    has_words = not all(_WITHOUT_COMMA.fullmatch(run.cells[0]) for run in plain)
     skipped = {run.line for run in runs if run.has_hash and not (has_words and _COLOUR.fullmatch(run.cells[0]))}
     if skipped:
         which = f"{count(len(skipped), 'line')} with # at the start ({few(sorted(skipped))})"
@@ -168,7 +175,7 @@ def _name(heading: str) -> str:
     return name if NAME.fullmatch(name) else heading
 
 
-def _columns(header: _Row, runs: list[_Row], note: Note) -> dict[str, list[str]]:
+def _columns(header: _Row, runs: list[_Row], note: Note) -> _Columns:
     """The cells of each named column."""
     named = {at: _name(heading) for at, heading in enumerate(header.cells) if heading}
     try:
@@ -196,3 +203,45 @@ def _columns(header: _Row, runs: list[_Row], note: Note) -> dict[str, list[str]]
                 advice = "name the column, or put a value that contains the separator in double quotes"
                 raise Unreadable(f"{cell[:40]!r} is in column {at + 1}, which has no name; {advice}", run.line)
     return {name: [run.cells[at] for run in runs] for at, name in named.items()}
+
+
+# -- decimal commas ----------------------------------------------------------------------------------------------------
+
+
+def _use_decimal_points(columns: _Columns, lines: Sequence[int], separator: str, note: Note) -> None:
+    """Replaces the decimal commas in columns of numbers, if the file uses them. `lines` has the line of each run.
+    Raises Unreadable."""
+    numbers = {
+        name: cells
+        for name, cells in columns.items()
+        if all(_COMMA.fullmatch(cell) or _WITHOUT_COMMA.fullmatch(cell) or _GROUPED.fullmatch(cell) for cell in cells)
+    }
+    commas = {name: found for name, cells in numbers.items() if (found := [cell for cell in cells if "," in cell])}
+    others = (cell for name, cells in numbers.items() if name not in commas for cell in cells)
+    has_points = any("." in cell and not _GROUPED.fullmatch(cell) for cell in others)
+    if any(_is_decimal(cell, separator, has_points) for found in commas.values() for cell in found):
+        _check_decimal_marks(numbers, commas, lines)
+        for name, found in commas.items():
+            columns[name] = [cell.replace(",", ".") for cell in columns[name]]
+            note(f"{name} has decimal commas: {found[0][:40]} is passed as {found[0][:40].replace(',', '.')}")
+        return
+    for name, cells in numbers.items():
+        if name in commas:
+            note(f"{name} has values such as {commas[name][0][:40]}, which are passed with their comma")
+        elif not has_points and (grouped := next(filter(_GROUPED.fullmatch, cells), None)):
+            read = f"read as {float(grouped):g}" if grouped.count(".") == 1 else "do not read as a number"
+            note(f"{name} has values such as {grouped[:40]}, which programs {read}; remove any thousands separators")
+
+
+def _is_decimal(cell: str, separator: str, has_points: bool) -> bool:
+    """Semicolons suggest decimal commas. But if other columns have decimal points, 64,64 is rather a list."""
+    is_likely = separator == ";" and (not has_points or cell.lstrip("+-").startswith("0,"))
+    return is_likely or _ONLY_DECIMAL.fullmatch(cell) is not None
+
+
+def _check_decimal_marks(numbers: _Columns, commas: _Columns, lines: Sequence[int]) -> None:
+    for name, cells in numbers.items():
+        for line, cell in zip(lines, cells, strict=True):
+            if _GROUPED.fullmatch(cell) or ("." in cell and name in commas):
+                advice = "write all numbers with the same decimal mark, and without thousands separators"
+                raise Unreadable(f"{name} is {cell[:40]}, but other numbers have a decimal comma; {advice}", line)

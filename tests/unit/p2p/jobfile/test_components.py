@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import jobs_file, submission
-from p2p.cli.submit.job_flags import of_flags
+from p2p.jobfile import reader
+from p2p.jobfile.job_flags import of_flags
 from p2p.system.errors import Usage
 
 SELF_PLAY = """\
@@ -31,9 +33,9 @@ class Node:
         return {"ids": [job["name"] for job in body["jobs"]], "created": [True] * len(body["jobs"])}
 
 
-def read(tmp_path: Path, text: str | bytes, **changes: Any) -> list[jobs_file.FileJob]:
+def read(tmp_path: Path, text: str | bytes, **changes: Any) -> list[reader.FileJob]:
     (tmp_path / "job.yaml").write_bytes(text.encode() if isinstance(text, str) else text)
-    return jobs_file.read(tmp_path / "job.yaml", of_flags(changes))
+    return reader.read(tmp_path / "job.yaml", of_flags(changes, say), note=say)
 
 
 def bodies(tmp_path: Path, text: str | bytes, **changes: Any) -> list[dict[str, Any]]:
@@ -48,7 +50,7 @@ def test_components_become_a_job_and_an_array_that_run_in_the_folder_of_the_file
         "name": "learner",
         "command": ["python", "learn.py"],
         "requires": {"gpus": 1},
-        "working_dir": jobs_file.NOT_SENT,
+        "working_dir": reader.NOT_SENT,
         "component": {"name": "learner", "ports": [9999]},
     }
     assert (players.body["name"], players.body["array"]) == ("learner/players", "0-29")

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import jobs_file
+from p2p.jobfile import reader
 from p2p.system.errors import Usage
 
 OUTSIDE = "01jb2x7k3m9qv4c8d5e6f"
@@ -30,9 +32,9 @@ class Node:
         return {"ids": [job["name"] for job in body["jobs"]], "created": [True] * len(body["jobs"])}
 
 
-def read(tmp_path: Path, text: str) -> list[jobs_file.FileJob]:
+def read(tmp_path: Path, text: str) -> list[reader.FileJob]:
     (tmp_path / "p.yaml").write_text(text)
-    return jobs_file.read(tmp_path / "p.yaml")
+    return reader.read(tmp_path / "p.yaml", note=say)
 
 
 def test_steps_are_submitted_after_those_they_need_and_ids_keep_the_order_of_the_file(

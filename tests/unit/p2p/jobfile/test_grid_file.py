@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from config.documents import Unreadable
-from p2p.cli.submit import grid_file, jobs_file
-from p2p.cli.submit.job_flags import of_flags
+from p2p.cli.output.terminal import say
+from p2p.jobfile import grid_file, reader
+from p2p.jobfile.job_flags import of_flags
 from p2p.system.errors import Usage
 
 RUNS = [{"model": "größer", "lr": "0.001", "id": "007"}, {"model": "a, b", "lr": "1.5E-04", "id": "8"}]
@@ -104,14 +105,14 @@ def test_invalid_sheet_is_rejected_with_its_line(tmp_path: Path, raw: bytes, lin
 
 def test_values_in_yaml_stay_text(tmp_path: Path) -> None:
     (tmp_path / "job.yaml").write_text("command: [x, '{a}']\ngrid:\n  a: [1e-3, 007, 1.10, no, 0.5, true, 12:30]\n")
-    (job,) = jobs_file.read(tmp_path / "job.yaml")
+    (job,) = reader.read(tmp_path / "job.yaml", note=say)
     assert job.body["grid"] == {"a": ["1e-3", "007", "1.10", "no", "0.5", "true", "12:30"]}
 
 
 @pytest.mark.parametrize(("words", "message"), [(["a=1", "a=2"], "a is given twice"), (["a"], "NAME=VALUES")])
 def test_invalid_flag_is_rejected(words: list[str], message: str) -> None:
     with pytest.raises(Usage, match=message):
-        of_flags({"grid": words})
+        of_flags({"grid": words}, say)
 
 
 def test_rows_that_do_not_fit_into_a_job_are_refused_without_advising_samples(tmp_path: Path) -> None:
