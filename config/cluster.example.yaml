@@ -52,7 +52,7 @@ work:
   max_jobs: 256                   # limit on concurrent jobs on this node
   container_engine: auto          # for jobs with an image: auto, docker, podman, apptainer or none
   job_user: null                  # on a root node, the Unix user that jobs run as
-  shared_paths: [/data, /datasets]  # folders that members' jobs may read, or write with PATH:rw
+  shared_paths: []                # folders that members' jobs may read, or write with PATH:rw
   claim_wait_seconds: 20
   log_cap_mb: 16                  # size limit of each job log; beyond it, the newest half is kept
   drain_on_sigterm: false         # treat SIGTERM as a machine shutdown: finish or requeue jobs first

@@ -140,7 +140,7 @@ class WorkerSettings(Section):
         "and the umask 022. Input URLs must name an HTTP server or cloud storage",
     )
     shared_paths: tuple[Annotated[str, AfterValidator(_shared_path)], ...] = Field(
-        ("/data", "/datasets"), description="folders that confined jobs may read; with `PATH:rw` they may also write"
+        (), description="folders that confined jobs may read; with `PATH:rw` they may also write"
     )
     claim_wait_seconds: float = Field(20, gt=0, le=60, description="how long a request for work waits for a job")
     log_cap_mb: int = Field(

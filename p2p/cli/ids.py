@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from coordination.http.endpoint import JsonObject
+from coordination.jobs.ids import is_whole
 from coordination.jobs.received import AnyRecord, as_record, get_record
 from coordination.jobs.values import services
 from coordination.jobs.values.sources import CONDITIONS
@@ -26,7 +27,6 @@ from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
 from p2p.cli.parallel import prefetching
 from p2p.system.errors import CommandFailed, Usage
-from p2p.system.job_ids import is_whole
 
 ID_LENGTH = 21
 MOST_NAMED = 5

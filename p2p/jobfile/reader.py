@@ -35,6 +35,7 @@ from pydantic import ValidationError
 from config import documents, json_text
 from config.documents import Document, RepeatedKey, Unreadable
 from coordination.errors import InvalidInput
+from coordination.jobs.ids import is_whole
 from coordination.jobs.job import JobSpec, check_directions
 from coordination.jobs.validation import first_problem
 from coordination.jobs.values.sources import CONDITIONS
@@ -43,7 +44,6 @@ from p2p.jobfile.job_keys import COMPONENTS, FREE, BadKey, arguments_of
 from p2p.jobfile.job_settings import Body, JobSettings, about_array, is_other_component, key_of
 from p2p.jobfile.job_start import Note, find_working_dir, missing_file, start_folder, working_dir_in_errors
 from p2p.system.errors import Usage
-from p2p.system.job_ids import is_whole
 from p2p.transfer.tree import ROOT
 
 NOT_SENT = "0" * 64  # placeholder for the root of a folder that is not uploaded yet

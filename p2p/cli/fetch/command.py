@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs import outcome
+from coordination.jobs.ids import is_whole
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import transfers
 from p2p.cli.call import CommandResult, Invocation, argument, command, flag, option
@@ -28,7 +29,6 @@ from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, CommandFailed, Usage
-from p2p.system.job_ids import is_whole
 from p2p.transfer.fetching import other_jobs
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.transfer.fetching.job_changes import Ask, JobRecordWatch

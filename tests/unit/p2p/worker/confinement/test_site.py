@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from config.settings import WorkerSettings
 from coordination.jobs.features import CLOSED_HOST, CONFINE, OPEN_HOST
 from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
@@ -20,6 +21,10 @@ from p2p.worker.confinement.host import ConfinementSupport
 from p2p.worker.lifecycle.starting import AttemptStarter
 from p2p.worker.outputs import denials
 from p2p.worker.to_leader.confinement_watch import ConfinementWatch
+
+
+def test_members_can_read_no_folder_that_an_admin_has_not_shared():
+    assert WorkerSettings().shared_paths == ()
 
 
 def test_shared_path_never_opens_the_nodes_data_home_or_code(new_worker, monkeypatch):
