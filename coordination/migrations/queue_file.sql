@@ -331,7 +331,7 @@ CREATE TABLE IF NOT EXISTS verdicts (
     gate TEXT NOT NULL, reached TEXT NOT NULL
 );
 CREATE UNIQUE INDEX IF NOT EXISTS verdicts_of_kind ON verdicts (kind, name);
--- The newest saves that each service has offered (coordination/queue/versions/published_paths). `version` may be 0.
+-- The newest saves that each service has offered (coordination/queue/versions/making). `version` may be 0.
 CREATE TABLE IF NOT EXISTS published_paths (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, path BLOB NOT NULL, root TEXT NOT NULL, attempt INTEGER NOT NULL,
     mtime_us INTEGER NOT NULL, content TEXT NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL,

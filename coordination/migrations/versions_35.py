@@ -24,7 +24,7 @@ from coordination.queue.tables import file_times, lineage
 from coordination.queue.tables.files import MAX_VERSIONS, FileTable, Outputs, PutAnswer, Version
 from coordination.queue.tables.kept_jobs import IS_PINNED
 from coordination.queue.tables.tree_refs import INPUTS, TREE_REFS
-from coordination.queue.versions import descent, keeping, making, series, stale_starts
+from coordination.queue.versions import descent, keeping, making, series
 from coordination.queue.versions.making import Failed, Withheld
 
 # -- the step to the present rules -------------------------------------------------------------------------------------
@@ -103,7 +103,7 @@ def publish(
     except Withheld as withheld:
         return making.as_withheld(run, seq, spec, item, name, withheld)
     making.note_outcome(run, seq, spec, made["version"], was_stale=False)
-    if has_lineage and (caveat := stale_starts.caveat(run, job, newest.version)):
+    if has_lineage and (caveat := making.stale_caveat(run, job, newest.version)):
         what = "was published, although" if made["created"] else "has the same content as its outputs, but"
         return making.warned(
             item, job_warnings.STALE_PUBLICATION(f"{name}@{made['version']} {what} {caveat}", name=name)
@@ -127,10 +127,10 @@ def _why_stale(run: RunStatement, kind: str, job: StoredSpec, newest: int) -> st
     name = job["publish"]
     latest = [given for given in job.get("inputs", {}).values() if given.get("choice") == choices.LATEST]
     if own := [given for given in latest if given["name"] == name]:
-        if dropped := stale_starts.first_dropped(run, latest):
+        if dropped := making.first_dropped(run, latest):
             return f"it has read {dropped}, which was dropped by hand"
         if own[0]["version"] != newest:
-            return stale_starts.outdated_start(name, own[0]["version"], newest)
+            return making.outdated_start(name, own[0]["version"], newest)
     if MARK in job and series.is_superseded(run, kind, job[MARK]):
         return "the versions that triggered it have already been used"
     return ""

@@ -837,7 +837,7 @@ class SavedPath(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PublishPaths:
-    """Makes a version of each of these saves of a running service (`versions.published_paths`). The result has an
+    """Makes a version of each of these saves of a running service (`versions.making`). The result has an
     `Outcome` for each."""
 
     at_ms: int

@@ -72,7 +72,7 @@ from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import following, keeping, published_paths, replacing, serving
+from coordination.queue.versions import following, keeping, making, replacing, serving
 from coordination.queue.versions.choosing import Gone, Window
 from coordination.queue.versions.names import Names
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
@@ -1843,9 +1843,9 @@ class QueueState:
         if not following.move(self._run, row.seq, command.path, self.now_ms):
             self._release(row, "it follows files of an untrusted node, and must be confined")
 
-    def _on_publish_paths(self, index: int, command: c.PublishPaths) -> list[published_paths.Outcome] | Refused:
+    def _on_publish_paths(self, index: int, command: c.PublishPaths) -> list[making.SaveOutcome] | Refused:
         row = self._row(command.id)
-        if row is None or row.attempt != command.attempt or not published_paths.may_publish(self._run, row.seq):
+        if row is None or row.attempt != command.attempt or not making.may_publish_saves(self._run, row.seq):
             return Refused(409, "the attempt is over")
         outcomes = self._names.publish_paths(row.seq, command, self.now_ms)
         for outcome in outcomes:

@@ -61,7 +61,7 @@ from coordination.queue.tables.image_pins import ImageReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
 from coordination.queue.tables.url_pins import UrlReads
-from coordination.queue.versions import choosing, following, published_paths
+from coordination.queue.versions import choosing, following, making
 from coordination.reads import confinement, older_snapshots, resume_warnings, served_models
 from coordination.reads.cached import CachedReads
 from coordination.reads.cancelled_steps import cancelled_steps, first_number
@@ -184,7 +184,7 @@ class QueueReader:
         self.ended_in_place = partial(served_models.ended_in_place, self._execute)
         self.window_has_moved = partial(following.has_moved, self._execute)
         self.versions_in = partial(choosing.rows_in, self._execute)
-        self.published_paths = partial(published_paths.history, self._execute)
+        self.published_paths = partial(making.save_history, self._execute)
         self.ended_services = partial(ended_services, self._execute)
         self.failed_attempts = partial(failed_attempts, self._execute)
         self.next_attempts = partial(next_attempts, self._execute)

@@ -12,7 +12,7 @@ from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.files import FileTable
-from coordination.queue.versions import choosing, descent, serving, stale_starts
+from coordination.queue.versions import choosing, descent, making, serving
 
 _TRACKED = (
     "SELECT seq, id, unique_key, state, reason, attempt, failures, failed_on, worker, error, exit_code, spec "  # noqa: S608
@@ -80,7 +80,7 @@ def instances(run: RunStatement) -> list[ServiceInstance]:
         has_state = has_state or bool(run(_HAS_SAVED, (seq,)).fetchall())
         fixed = serving.fixed_inputs(spec)
         newer = ", ".join(filter(None, (_newer(run, id, given) for given in fixed))) or _missed(run, seq, spec)
-        withdrawn = spec.get(serving.SPOILED_BY) or stale_starts.first_dropped(run, fixed)
+        withdrawn = spec.get(serving.SPOILED_BY) or making.first_dropped(run, fixed)
         found.append(
             ServiceInstance._make([*columns, spec, has_state, newer, withdrawn, serving.awaited_name(run, spec)])
         )
@@ -116,6 +116,6 @@ def _missed(run: RunStatement, seq: int, spec: StoredSpec) -> str:
     own = [given for given in serving.fixed_inputs(spec) if given["name"] == name]
     if own := [given for given in own if not choices.is_window(given["choice"])]:
         newest = FileTable(run).newest(name)
-        if stale_starts.is_behind(run, seq, own, name, newest):
+        if making.is_behind(run, seq, own, name, newest):
             return f"{name}@{newest.version}" if newest.version else f"no version of {name}"
     return ""

@@ -48,7 +48,7 @@ from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
 from coordination.leader.versions import live_files
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SavedPath, SpareSnapshot
 from coordination.queue.tables.url_pins import UrlPin
-from coordination.queue.versions.published_paths import History, Outcome
+from coordination.queue.versions.making import SaveHistory, SaveOutcome
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.retries import STEADY
@@ -508,13 +508,13 @@ class DispatcherClient:
         "published",
         lambda d: d.live_files.history,
         _fields(worker=str, job=str, attempt=int),
-        _record(History, "saves", saves=_each(tuple), forgotten_us=int),
+        _record(SaveHistory, "saves", saves=_each(tuple), forgotten_us=int),
     )
     publish = SlowCall(
         "publish",
         lambda d: d.live_files.publish,
         _fields(worker=str, job=str, attempt=int, saves=_each(_row(SavedPath))),
-        _record(live_files.Receipt, "outcomes", outcomes=_each(_row(Outcome)), keep=int, pause=str),
+        _record(live_files.Receipt, "outcomes", outcomes=_each(_row(SaveOutcome)), keep=int, pause=str),
     )
 
     report_files = VitalCall(

@@ -2689,7 +2689,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a slow training replaces a newer model": Fault(
         "d39459778",
-        "coordination/queue/versions/stale_starts.py",
+        "coordination/queue/versions/making.py",
         ' or "was_newest" in given',
         "",
         "tests/unit/coordination/leader/series/test_publication.py::test_slow_job_replaces_a_newer_version_only_if_it_named_its_own_by_number",
@@ -2724,7 +2724,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a reader of a withdrawn version publishes": Fault(
         "d39459778",
-        "coordination/queue/versions/stale_starts.py",
+        "coordination/queue/versions/making.py",
         "if cut := descent.first_cut(run, ancestors):",
         "if cut := None:",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_readers_are_cancelled_and_publish_nothing_if_they_are_retried",

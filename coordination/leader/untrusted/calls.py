@@ -38,7 +38,7 @@ from coordination.queue.tables.attempt_notes import Facts
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.url_pins import UrlPin
-from coordination.queue.versions.published_paths import History
+from coordination.queue.versions.making import SaveHistory
 from coordination.reads.granted import RankInAttempt
 from coordination.scheduling.secret_releases import Recipient
 
@@ -167,7 +167,7 @@ class UntrustedCalls(FileCalls):
         self.check_own(worker)
         return await self.leader.live_files.window(worker, job, attempt, path, has)
 
-    async def published(self, worker: str, job: str, attempt: int) -> History:
+    async def published(self, worker: str, job: str, attempt: int) -> SaveHistory:
         self.check_own(worker)
         return await self.leader.live_files.history(worker, job, attempt)
 

@@ -21,7 +21,7 @@ from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.files import Outputs
 from coordination.queue.versions.choosing import Window
 from coordination.queue.versions.following import followed_inputs
-from coordination.queue.versions.published_paths import History, Outcome
+from coordination.queue.versions.making import SaveHistory, SaveOutcome
 from coordination.reads.reader import QueueReader
 
 MOST_SAVES = 100  # in one offer
@@ -35,7 +35,7 @@ class WindowNews(NamedTuple):
 class Receipt(NamedTuple):
     """The response to an offer. While the service must pause, there are no outcomes."""
 
-    outcomes: list[Outcome]
+    outcomes: list[SaveOutcome]
     keep: int  # how many published paths stay in its folder; 0: all
     pause: str  # the reason, or ""
 
@@ -68,7 +68,7 @@ class LiveFiles:
         self._check_attempt(worker, job, attempt)  # otherwise it may be the window of the next attempt
         return found
 
-    async def history(self, worker: str, job: str, attempt: int) -> History:
+    async def history(self, worker: str, job: str, attempt: int) -> SaveHistory:
         self._check_attempt(worker, job, attempt)
         return await self._leader.ask(lambda reader: reader.published_paths(job))
 

@@ -4,7 +4,7 @@ The invariant: one function makes every version, from a whole result that has pa
 anything still needs is never deleted. A job's result, its publication and the progress of its trigger are one journal
 entry. Nothing here is kept in a leader's memory.
 
-- `making` makes every version. Start there. `stale_starts` tells it whether what a job has read is outdated.
+- `making` makes every version. Start there.
 - `keeping` has the holds, and finds what a `keep` deletes. It follows the queue's copy of the `keep_rules`.
 - `rolling_back` withdraws, restores and drops versions, by the ancestors that `descent` records. `rewinding` moves
   the readers of ``@new`` for it.
@@ -12,7 +12,7 @@ entry. Nothing here is kept in a leader's memory.
 - `tracking` is what it calls when a job of a series, or one with late inputs, is created, claimed or finished.
 - `choosing` chooses inputs such as ``games@last2000``, and `gaps` notices what `keep` has deleted from them.
 - `series` records the jobs and used versions of each series (`coordination.jobs.series`).
-- `following` moves the windows of a running job, and `published_paths` makes versions for a running service.
+- `following` moves the windows of a running job.
 - `serving` prepares each start of a service, and copies it for the time of its restart.
 - `replacing` cancels the populator's waiting jobs after a change of the definition.
 

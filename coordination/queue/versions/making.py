@@ -1,7 +1,36 @@
-"""Makes versions, from the outputs of jobs, services (`published_paths`), reused steps and loops, and from uploads.
+"""Makes the versions of named files, from jobs' outputs, running services' saves, reused steps, loops and uploads.
 
-The invariant: `make_version` makes every version, and only from a whole result that has passed its gate. A job's
-publication is part of the entry that completes it, so it happens exactly once, and before any dependent starts.
+The invariant: `make_version` makes every version, and only from a whole result that has passed its gate. Other jobs
+trust a version without checking it, so a second way to make one would let an incomplete or outdated model reach them. A
+job's publication is part of the journal entry that completes the job. It therefore happens exactly once, even if the
+leader changes, and before any dependent starts.
+
+A job with the field `publish` gets its version in this order:
+
+1. The state machine applies a `Finish` with a successful attempt (`_finish_attempt` in
+   `coordination.queue.state_machine`), and calls `publish`. That describes the job's outputs as an `Offer`.
+2. `make_version` checks the gate. The job must not be *stale*, which means that what it has read was replaced or
+   withdrawn while it ran (`_why_stale`). Its numbers must meet its `publish_if`, which `unmet` in
+   `coordination.jobs.values.publish_if` judges.
+3. It checks the content. The outputs must be whole (`whole_outputs`), and a triggered job must not bring back what a
+   user has dropped. The job's user must be allowed to change the name.
+4. It adds the row to the table ``files``, under a number that the name has never had. It also records the version's
+   ancestors (`descent`), by which a roll-back finds it.
+5. `publish` returns the result that the state machine records. If a check has raised `Withheld`, the job completes with
+   a warning and no version. Any other problem fails the job, without a retry.
+6. The state machine finishes the job. A completed job of the populator then uses up the versions that triggered it,
+   unless it was stale (`note_completed` in `series`).
+
+The other sources join at step 2, and have no `publish_if`:
+
+- `put` applies a `PutFiles`. That is an upload, which has no job and so no gate, or it offers the outputs of a job that
+  has completed earlier. The leader sends the second form for a reused step (`leader.submitting.cache`) and for the
+  state of a loop (`leader.auto_submit.training_loops`).
+- `publish_saves` applies a `PublishPaths`, which has the paths that a running service has saved.
+
+The state machine calls all three through `names`, which only diverts the entries of release 0.6.0 to their old rules.
+Those rules (`coordination.migrations.versions_35`) share several functions with this module. Every voter stores the
+texts of these errors and warnings, so their wording must never change.
 """
 
 from __future__ import annotations
@@ -14,11 +43,14 @@ from typing import Any, NamedTuple
 from coordination import causes, job_warnings
 from coordination.errors import Refused
 from coordination.jobs import error_text
+from coordination.jobs.instances import OUTDATED
 from coordination.jobs.provenance import DEFINITION_VERSION
+from coordination.jobs.records import Input
 from coordination.jobs.series import MARK, WAS_STALE, place_of
 from coordination.jobs.spelling import RECURRING
+from coordination.jobs.states import IN_PROGRESS, JobState
 from coordination.jobs.training_loops import name_of
-from coordination.jobs.values import kept_paths, publish_if
+from coordination.jobs.values import choices, kept_paths, publish_if
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
@@ -26,7 +58,7 @@ from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import file_times, lineage, verdicts
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import MAX_VERSIONS, FileTable, Outputs, PutAnswer, Version
-from coordination.queue.versions import descent, keep_rules, keeping, stale_starts
+from coordination.queue.versions import descent, keep_rules, keeping, series
 
 _STORED_JOB = "SELECT seq, kind, spec FROM jobs WHERE id = ? AND state = 'completed'"
 _SAME_AS = "SELECT coalesce((SELECT same_as FROM version_facts WHERE name = ?1 AND version = ?2), ?2)"
@@ -34,7 +66,7 @@ _DROPPED_CONTENT = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE
 
 
 class Failed(Exception):
-    """The job should have published, and cannot."""
+    """The job should have published, and cannot. It fails, and is not retried."""
 
 
 class Withheld(Exception):
@@ -52,9 +84,8 @@ class Maker(NamedTuple):
     seq: int
     kind: str
     spec: StoredSpec
-    gate: Any = (
-        None  # its `publish_if`. A reused step has none, and a loop's state is stored whatever its job published
-    )
+    # Its `publish_if`. A reused step has none, and a loop's state is stored whatever its job has published.
+    gate: Any = None
     result: bytes | None = None
     metrics: bytes | None = None
 
@@ -74,8 +105,12 @@ class Offer(NamedTuple):
     keep: int = 0
 
 
+# -- the one way to make a version -------------------------------------------------------------------------------------
+
+
 def make_version(run: RunStatement, files: FileTable, offer: Offer, now_ms: int) -> PutAnswer:
-    """Raises Failed, Withheld, LacksNumber and Refused, and has then changed nothing."""
+    """Adds the offered content as the next version of its name. If it only repeats the newest version, that one is
+    returned instead. Raises Failed, Withheld, LacksNumber or Refused, and has then made no version."""
     name, maker, newest = offer.name, offer.maker, files.newest(offer.name)
     if maker is not None:
         _check_gate(run, maker, name, newest)
@@ -105,12 +140,13 @@ def make_version(run: RunStatement, files: FileTable, offer: Offer, now_ms: int)
 
 
 def _check_gate(run: RunStatement, maker: Maker, name: str, newest: Version) -> None:
-    """A stale start comes before the verdict, because a loss against a withdrawn model says nothing. The job must
-    then run again instead of using up its trigger."""
+    """Raises unless the job may publish. A stale job is reported as stale even if it also misses its `publish_if`,
+    because a loss against a withdrawn model does not show that the candidate is bad. Unlike a rejected job, a stale
+    one does not use up its trigger, so the populator submits the work again."""
     unmet = publish_if.unmet(maker.gate, maker.result, maker.metrics) if isinstance(maker.gate, dict) else []
-    if "component" in maker.spec:  # the others may have started after it
+    if "component" in maker.spec:  # it inherits the ancestors of the other components, which may have started later
         descent.note_job(run, maker.seq, maker.spec)
-    if stale := stale_starts.why_stale(run, maker.seq, maker.kind, maker.spec, name, newest):
+    if stale := _why_stale(run, maker.seq, maker.kind, maker.spec, name, newest):
         if maker.spec.get(RECURRING) or "service" in maker.spec:
             raise Withheld("stale", stale)
         raise Failed(f"{stale}; its outputs are kept, and p2pctl fetch {maker.id} gets them")
@@ -145,18 +181,6 @@ def _replaces_old_version(run: RunStatement, offer: Offer) -> bool:
     return keep is not None and keeping.edge_of_series(run, [mark["key"]], offer.name, keep - 1) > 0
 
 
-def definition_of(job: StoredSpec) -> int | None:
-    """The version of the definition under which a recurring job got its files. It is 0 for a node's own file. A job
-    that has waited through a deploy may have read what the new code made, so it does not speak for the old."""
-    return job.get("started_under", job.get(DEFINITION_VERSION, 0)) if job.get(RECURRING) else None
-
-
-def later_definition(run: RunStatement, job: StoredSpec) -> int | None:
-    """The value of ``started_under`` for a job that gets files now."""
-    in_force = keep_rules.definition_in_force(run)
-    return in_force if job.get(RECURRING) and in_force != job.get(DEFINITION_VERSION, 0) else None
-
-
 # -- a job that finishes -----------------------------------------------------------------------------------------------
 
 
@@ -189,14 +213,15 @@ def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, 
     _note_verdict(run, kind, job, item, made)
     note_outcome(run, seq, spec, made["version"], was_stale=False)
     descent.note_publication(run, seq, name, made["version"])
-    if made["created"] and (caveat := stale_starts.caveat(run, job, newest.version)):
+    if made["created"] and (caveat := stale_caveat(run, job, newest.version)):
         text = f"{name}@{made['version']} was published, although {caveat}"
         return warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item
 
 
 def _note_verdict(run: RunStatement, kind: str, job: StoredSpec, item: c.AttemptDone, made: PutAnswer | None) -> None:
-    """`made` is None if the job's gate has rejected its outputs."""
+    """Records whether a recurring job has added anything new, for the alert about work that makes no progress. `made`
+    is None if the job's gate has rejected its outputs."""
     if not job.get(RECURRING):
         return
     name, mark = job["publish"], place_of(job)
@@ -219,7 +244,8 @@ def passed_on(job: StoredSpec, item: c.AttemptDone) -> c.AttemptDone:
 
 
 def whole_outputs(item: c.AttemptDone, *, are_optional: bool) -> Outputs:
-    """Raises Failed, or Withheld if the job may leave none."""
+    """The tree of an attempt's outputs. Raises Failed if it is empty or lacks a declared output. If the outputs
+    `are_optional`, that raises Withheld instead, unless the worker has dropped some of them."""
     warnings = warning_table.of_result(item, completed=True)
     problem = "it left no outputs"
     if any(map(job_warnings.OUTPUT_ABSENT.matches, warnings)):
@@ -233,6 +259,7 @@ def whole_outputs(item: c.AttemptDone, *, are_optional: bool) -> Outputs:
 
 
 def tags_of(job: StoredSpec, id: str, attempt: int) -> tuple[str, ...]:
+    """The tags of a job's version: the job's id, and a mark if the attempt may have run untrusted code."""
     mark = job.get(origins.ATTEMPTS)
     return (f"job-{id}", origins.TAG) if mark and mark["last"] == attempt else (f"job-{id}",)
 
@@ -251,7 +278,8 @@ def as_withheld(
 
 
 def note_outcome(run: RunStatement, seq: int, spec: bytes, version: int | None, *, was_stale: bool) -> None:
-    """Replaces what an earlier run of the job has noted."""
+    """Notes in the job's spec which version it has published, or that it was stale. This replaces what an earlier run
+    of the job has noted."""
     changes = {"published": version, WAS_STALE: was_stale or None}
     run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
 
@@ -261,11 +289,91 @@ def warned(item: c.AttemptDone, warning: job_warnings.JobWarning) -> c.AttemptDo
     return item._replace(details=details).with_warning(warning)
 
 
+# -- stale jobs --------------------------------------------------------------------------------------------------------
+
+# A training that started from ``net@7`` must not replace ``net@8``, and a gauntlet must not undo a roll-back that came
+# after its start.
+
+
+def _why_stale(run: RunStatement, seq: int, kind: str, job: StoredSpec, name: str, newest: Version) -> str:
+    """Why job number `seq` must not publish `name`, whose present version is `newest`, or ""."""
+    ancestors = descent.of_job(run, seq)
+    if cut := descent.first_cut(run, ancestors):
+        return f"it descends from {cut.name}@{ancestors.highest[cut.name]}, which was withdrawn or dropped"
+    inputs = list(job.get("inputs", {}).values())
+    own = [given for given in inputs if given.get("name") == name and not choices.is_window(given.get("choice", ""))]
+    if name.startswith(name_of("")) or any(_follows_name(job, given) for given in own):
+        if dropped := first_dropped(run, [given for given in inputs if given.get("choice") == choices.LATEST]):
+            return f"it has read {dropped}, which was dropped by hand"
+        if is_behind(run, seq, own, name, newest):
+            return outdated_start(name, max((given["version"] for given in own), default=0), newest.version)
+    if MARK in job and series.is_superseded(run, kind, job[MARK]):
+        return "the versions that triggered it have already been used"
+    return ""
+
+
+def is_behind(run: RunStatement, seq: int, own: list[Input], name: str, newest: Version) -> bool:
+    """Whether a job has neither started from the newest version through its inputs `own`, nor published it last."""
+    known = [given.get("newest", given["version"]) for given in own] or [0]
+    is_own = descent.publications(run, seq).get(name) == newest.version
+    return not (newest.version in known or newest.root in (given.get("root") for given in own) or is_own)
+
+
+def _follows_name(job: StoredSpec, given: Input) -> bool:
+    """False if the user has named the version by its number. A rerun has numbers that its user never wrote."""
+    return "choice" in given or "was_newest" in given or "published_by" in given or "rerun_of" in job
+
+
+def first_dropped(run: RunStatement, inputs: list[Input]) -> str:
+    query = "SELECT version FROM dropped_versions WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version LIMIT 1"
+    for given in inputs:
+        for first, last in descent.ranges_of(given):
+            for (version,) in run(query, (given["name"], first, last)).fetchall():
+                return f"{given['name']}@{version}"
+    return ""
+
+
+def outdated_start(name: str, read: int, newest: int) -> str:
+    return f"it started from {_version_in_words(name, read)}, but the newest is now {_version_in_words(name, newest)}"
+
+
+def stale_caveat(run: RunStatement, job: StoredSpec, newest: int) -> str:
+    """The warning for a job that may publish although it has read outdated versions, or "". `newest` is the version
+    that it replaces."""
+    name = job["publish"]
+    named = [given for given in job.get("inputs", {}).values() if "name" in given]
+    if dropped := first_dropped(run, [given for given in named if given["name"] == name or "choice" in given]):
+        return f"it has read {dropped}, which was dropped by hand"
+    read = [given["version"] for given in named if given["name"] == name and "root" in given]
+    if read and newest not in read:
+        remedy = f"the input {name}@latest would prevent that"
+        return f"it started from {name}@{max(read)}, and the newest was {_version_in_words(name, newest)}; {remedy}"
+    if "rerun_of" in job and (replaced := lineage.of_version(run, name, newest)):
+        for given in named:
+            for used in replaced["made_from"]:
+                if (
+                    "choice" in given
+                    and used.get("name") == given["name"]
+                    and _last_number(used["versions"]) > given["version"]
+                ):
+                    return f"it is a rerun, and {name}@{newest} was made from a newer version of {given['name']}"
+    return ""
+
+
+def _last_number(versions: str) -> int:
+    return max((last for _, last in choices.ranges_of(versions)), default=0)
+
+
+def _version_in_words(name: str, version: int) -> str:
+    return f"{name}@{version}" if version else f"no version of {name}"
+
+
 # -- uploads, and the outputs of jobs that have completed earlier ------------------------------------------------------
 
 
 def put(run: RunStatement, files: FileTable, command: c.PutFiles, now_ms: int) -> PutAnswer | Refused:
-    """The version is 0 if the outputs of `command.job` are withheld."""
+    """Makes a version, and then applies the command's own `keep`. The returned version is 0 if the outputs of
+    `command.job` are withheld."""
     name, tree = command.name, Outputs(command.root, command.size, command.files)
     offer = Offer(name, lambda: tree, command.times, command.kind, command.tags, command.copies, command.user,
                   command.only_own, keep=command.keep)  # fmt: skip
@@ -304,3 +412,115 @@ def _put_outputs(run: RunStatement, files: FileTable, offer: Offer, command: c.P
     made = make_version(run, files, offer._replace(maker=maker), now_ms)
     descent.note_publication(run, seq, offer.name, made["version"])
     return made
+
+
+# -- the saves of a running service ------------------------------------------------------------------------------------
+
+# No save is published twice. A worker may offer one again after a lost response, after a restart of its node, or
+# because an older snapshot has brought it back. The entry that makes a version therefore also records its path and
+# content in the table ``published_paths``. A path gets a version for content that it has had before only if the same
+# attempt has changed it back.
+
+
+_REMEMBERED_SAVES = 1_000  # saves of one service
+_IS_REPEATED_SAVE = (
+    "SELECT 1 FROM published_paths WHERE seq = ?1 AND path = ?2 AND root = ?3 "
+    "AND (attempt < ?4 OR mtime_us = ?5 OR n = (SELECT max(n) FROM published_paths WHERE seq = ?1 AND path = ?2))"
+)
+_REMEMBER_SAVE = (
+    "INSERT INTO published_paths SELECT ?1, coalesce(max(n), 0) + 1, ?2, ?3, ?4, ?5, ?6, ?7, ?8 "
+    "FROM published_paths WHERE seq = ?1 RETURNING n"
+)
+_SAVES_OF_JOB = (
+    "SELECT path, mtime_us, n, version FROM published_paths WHERE seq = (SELECT seq FROM jobs WHERE id = ?) ORDER BY n"
+)
+_HAS_EQUAL_SAVE = "SELECT 1 FROM published_paths WHERE content = ? AND name = ? AND version >= ? LIMIT 1"
+
+
+class SaveOutcome(NamedTuple):
+    """What has become of one save. Unless it `is_settled`, the worker must offer it again."""
+
+    version: int = 0  # if it has become a new one
+    problem: str = ""  # why it was not published
+    is_settled: bool = True
+
+
+class SaveHistory(NamedTuple):
+    """What a service has published, so that a worker need not read those files again."""
+
+    saves: list[tuple[bytes, int, bool]]  # each path, its `SavedPath.mtime_us`, and whether it became a version
+    forgotten_us: int  # all saves up to this time are settled, but are no longer listed
+
+
+def may_publish_saves(run: RunStatement, seq: int) -> bool:
+    """An instance that a deploy has cancelled gets its grace period to save, so it may publish too."""
+    state, reason = run("SELECT state, reason FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    return state in IN_PROGRESS or (state == JobState.CANCELLED and reason == OUTDATED)
+
+
+def publish_saves(
+    run: RunStatement, files: FileTable, seq: int, command: c.PublishPaths, now_ms: int
+) -> list[SaveOutcome]:
+    """Makes a version of each new save of the last attempt of service number `seq`."""
+    spec, kind = run("SELECT spec, kind FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    maker = Maker(command.id, seq, kind, specs.parsed(spec))
+    return [_publish_save(run, files, maker, command.attempt, saved, now_ms) for saved in command.items]
+
+
+def _publish_save(
+    run: RunStatement, files: FileTable, maker: Maker, attempt: int, saved: c.SavedPath, now_ms: int
+) -> SaveOutcome:
+    if run(_IS_REPEATED_SAVE, (maker.seq, saved.path, saved.root, attempt, saved.mtime_us)).fetchall():
+        return SaveOutcome()
+    name, tree = str(maker.spec["publish"]), Outputs(saved.root, saved.size, saved.files)
+    newest, tags = files.newest(name), tags_of(maker.spec, maker.id, attempt)
+    offer = Offer(
+        name, lambda: tree, saved.times, newest.kind, tags, newest.copies, maker=maker, **maker.spec["publisher"]
+    )
+    try:
+        made = make_version(run, files, offer, now_ms)
+    except Refused as refused:
+        return SaveOutcome(problem=refused.detail, is_settled=False)
+    except Withheld as withheld:
+        outcome = SaveOutcome(problem=str(withheld))
+    else:
+        outcome = SaveOutcome(made["version"] if made["created"] else 0)
+    if outcome.version:
+        descent.note_publication(run, maker.seq, name, outcome.version)
+        _note_verdict_of_save(run, maker, name, outcome.version, saved.content)
+    row = (maker.seq, saved.path, saved.root, attempt, saved.mtime_us, saved.content, name, outcome.version)
+    ((n,),) = run(_REMEMBER_SAVE, row).fetchall()
+    run("DELETE FROM published_paths WHERE seq = ? AND n <= ?", (maker.seq, n - _REMEMBERED_SAVES))
+    return outcome
+
+
+def _note_verdict_of_save(run: RunStatement, maker: Maker, name: str, version: int, content: str) -> None:
+    """Saves have different names and several workers take turns, so this compares the contents of recent ones."""
+    if not maker.spec.get(RECURRING):
+        return
+    if run(_HAS_EQUAL_SAVE, (content, name, max(version - verdicts.MOST_JOBS, 1))).fetchall():
+        verdicts.note_nothing_new(run, maker.kind, name, verdicts.EQUAL, maker.id, None, {})
+    else:
+        verdicts.note_new(run, maker.kind, name)
+
+
+def save_history(run: RunStatement, id: str) -> SaveHistory:
+    rows = run(_SAVES_OF_JOB, (id,)).fetchall()
+    is_cut = bool(rows) and rows[0][2] > 1
+    saves = [(path, mtime_us, version > 0) for path, mtime_us, _, version in rows]
+    return SaveHistory(saves, min(row[1] for row in rows) if is_cut else 0)
+
+
+# -- the definition under which a version is made ----------------------------------------------------------------------
+
+
+def definition_of(job: StoredSpec) -> int | None:
+    """The version of the definition under which a recurring job got its files. It is 0 for a node's own file. A job
+    that has waited through a deploy may have read what the new code made, so it does not speak for the old."""
+    return job.get("started_under", job.get(DEFINITION_VERSION, 0)) if job.get(RECURRING) else None
+
+
+def later_definition(run: RunStatement, job: StoredSpec) -> int | None:
+    """The value of ``started_under`` for a job that gets files now."""
+    in_force = keep_rules.definition_in_force(run)
+    return in_force if job.get(RECURRING) and in_force != job.get(DEFINITION_VERSION, 0) else None

@@ -15,7 +15,7 @@ from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables.files import FileTable, PutAnswer
-from coordination.queue.versions import descent, keep_rules, keeping, making, published_paths, rolling_back
+from coordination.queue.versions import descent, keep_rules, keeping, making, rolling_back
 from coordination.queue.versions.keeping import Trimmed
 
 MOST_TAGS = 100  # of one version
@@ -46,9 +46,9 @@ class Names:
             return making.publish(self._run, self._files, seq, item, now_ms)
         return versions_35.publish(self._run, self._files, seq, item, now_ms, has_lineage=command.lineage)
 
-    def publish_paths(self, seq: int, command: c.PublishPaths, now_ms: int) -> list[published_paths.Outcome]:
+    def publish_paths(self, seq: int, command: c.PublishPaths, now_ms: int) -> list[making.SaveOutcome]:
         self.upgrade()
-        return published_paths.publish(self._run, self._files, seq, command, now_ms)
+        return making.publish_saves(self._run, self._files, seq, command, now_ms)
 
     def put(self, command: c.PutFiles, now_ms: int) -> PutAnswer | Refused:
         self.upgrade(if_asked=command.descent)

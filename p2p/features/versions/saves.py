@@ -17,7 +17,7 @@ from pathlib import Path
 
 from coordination.jobs.values.output_paths import has_wildcard
 from coordination.queue.commands import SavedPath
-from coordination.queue.versions.published_paths import History
+from coordination.queue.versions.making import SaveHistory
 from p2p.features.versions.save_times import LEAST_REST_SECONDS, SCAN_SECONDS, Habits, Save
 from p2p.transfer.durable import delete
 from p2p.worker.folders.folder_scan import Stamp
@@ -58,7 +58,7 @@ class ServiceSaves:
         activity: FileActivity,
         capture: Capture,
         writers: JobWriters,
-        history: History,
+        history: SaveHistory,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._activity, self._capture, self._clock = activity, capture, clock
@@ -74,7 +74,7 @@ class ServiceSaves:
         self._newest: dict[str, float] = {}  # by output, when the newest unpublished save began
         self._recall(history)
 
-    def _recall(self, history: History) -> None:
+    def _recall(self, history: SaveHistory) -> None:
         """What is there already may have been given to the job, or have been published before a restart."""
         self._activity.look()
         spared = InheritedFiles.read(self._job).unclosed(self._activity.listing)

@@ -15,17 +15,7 @@ from coordination.leader.versions import trimming, wanted_rules
 from coordination.leader.versions.live_files import LiveFiles
 from coordination.queue import pruning
 from coordination.queue.tables.files import FileTable
-from coordination.queue.versions import (
-    choosing,
-    descent,
-    following,
-    gaps,
-    keeping,
-    published_paths,
-    series,
-    serving,
-    stale_starts,
-)
+from coordination.queue.versions import choosing, descent, following, gaps, keeping, making, series, serving
 from coordination.queue.versions.rolling_back import RollBack
 from coordination.queue.versions.tracking import Tracking
 from coordination.reads import keep_changes
@@ -57,7 +47,7 @@ def uses_trigger_when_stale(run, kind, mark, *, was_stale, real=series.note_comp
     real(run, kind, mark, was_stale=False)
 
 
-def ignores_newer_versions(*args, real=stale_starts.why_stale):
+def ignores_newer_versions(*args, real=making._why_stale):
     why = real(*args)
     return "" if "the newest is now" in why else why
 
@@ -73,7 +63,7 @@ def needs_more_than_threshold(thresholds, result, metrics, real=publish_if.unmet
     return real({name: {"min": bounds["min"] + 0.01} for name, bounds in thresholds.items()}, result, metrics)
 
 
-def ignores_cuts(*args, real=stale_starts.why_stale):
+def ignores_cuts(*args, real=making._why_stale):
     with patch.object(descent, "first_cut", lambda *_: None):
         return real(*args)
 
@@ -134,7 +124,7 @@ BUGS = {
     "falls_back_to_metrics": Bug(publish_if, "unmet", falls_back_to_metrics, "^loser promoted"),
     "accepts_percentages": Bug(publish_if, "_is_rate", lambda _: False, "^loser promoted"),
     "needs_more_than_threshold": Bug(publish_if, "unmet", needs_more_than_threshold, "^winner lost", seed=4),
-    "ignores_newer_versions": Bug(stale_starts, "why_stale", ignores_newer_versions, "^generation replaced"),
+    "ignores_newer_versions": Bug(making, "_why_stale", ignores_newer_versions, "^generation replaced"),
     "reuses_numbers": Bug(FileTable, "next_number", lambda self, name: self.newest(name).version + 1, "^number"),
     # Batches:
     "skips_a_new_version": Bug(choosing, "select", skips_a_new_version, "^skipped"),
@@ -153,7 +143,7 @@ BUGS = {
     "needs_no_permission": Bug(keep_changes, "losses", sees_no_losses, "^deleted: .* not allowed"),
     # Roll-backs:
     "cancels_no_reader": Bug(RollBack, "_readers", lambda _: [], "^not cancelled"),
-    "ignores_cuts": Bug(stale_starts, "why_stale", ignores_cuts, "^roll-back undone"),
+    "ignores_cuts": Bug(making, "_why_stale", ignores_cuts, "^roll-back undone"),
     "inherits_only_parents": Bug(descent, "of_versions", inherits_only_parents, "^descendant survives"),
     "ignores_from": Bug(descent, "of_jobs", lambda *_: [], "^descendant survives|^roll-back undone"),
     "rewinds_no_reader": Bug(RollBack, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
@@ -161,8 +151,8 @@ BUGS = {
     "restores_nothing": Bug(RollBack, "_restoration", lambda _: {}, "^roll-back: "),
     "empties_names": Bug(RollBack, "_emptied_names", lambda _: [], "^emptied"),
     # Services:
-    "forgets_earlier_attempts": Bug(published_paths, "_IS_REPEATED", _IN_THIS_ATTEMPT, "^published twice", seed=3),
-    "ignores_new_content": Bug(published_paths, "_IS_REPEATED", _BY_PATH, "^save lost", seed=3),
+    "forgets_earlier_attempts": Bug(making, "_IS_REPEATED_SAVE", _IN_THIS_ATTEMPT, "^published twice", seed=3),
+    "ignores_new_content": Bug(making, "_IS_REPEATED_SAVE", _BY_PATH, "^save lost", seed=3),
     "follows_without_descent": Bug(following, "move", moves_without_descent, "^descendant|^not restarted", seed=27),
     "follows_without_hold": Bug(following, "move", moves_without_hold, "^deleted: .* reads it", seed=3),
     "keeps_spoiled_files": Bug(serving, "start_afresh", keeps_snapshots, "^roll-back undone|^descent", seed=27),

@@ -16,7 +16,7 @@ from coordination.jobs.provenance import DEFINITION_VERSION
 from coordination.leader.term.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN
-from coordination.queue.versions.published_paths import Outcome
+from coordination.queue.versions.making import SaveOutcome
 from tests.simulation.learning import choices, roll_backs
 from tests.simulation.learning.batches import Batches
 from tests.simulation.learning.definitions import CODE, REVISION, Series, first_name, revision_in
@@ -141,7 +141,7 @@ class Oracle:
             self._services.on_window_moved(job, command.path, record["inputs"][command.path], self._state.now_ms)
             job.definition = self._in_force if job.series else None
 
-    def _on_publish_paths(self, command: c.PublishPaths, outcomes: list[Outcome]) -> None:
+    def _on_publish_paths(self, command: c.PublishPaths, outcomes: list[SaveOutcome]) -> None:
         job = self._ledger.jobs[command.id]
         self._services.on_offer(job, command.items, outcomes, self._state.now_ms)
         if any(outcome.version for outcome in outcomes):

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coordination.queue import commands as c
-from coordination.queue.versions.published_paths import Outcome
+from coordination.queue.versions.making import SaveOutcome
 from tests.simulation.learning import choices
 from tests.simulation.learning.instances import Contents
 from tests.simulation.learning.ledger import LIVE, TRIMMED, Job, Ledger, Version
@@ -61,7 +61,7 @@ class Services:
         choices.follow_window(self._ledger, job, path, recorded, now_ms)
         self._world.note("window moved", job, tuple(job.inputs[path]))
 
-    def on_offer(self, job: Job, saves: Sequence[c.SavedPath], outcomes: Sequence[Outcome], now_ms: int) -> None:
+    def on_offer(self, job: Job, saves: Sequence[c.SavedPath], outcomes: Sequence[SaveOutcome], now_ms: int) -> None:
         for saved, outcome in zip(saves, outcomes, strict=True):
             if outcome.version:
                 self._on_published(job, saved, Version(job.publish, outcome.version, saved.root, now_ms, job))
@@ -84,7 +84,7 @@ class Services:
         self._withheld_since.pop(job, None)
         self._world.note("save published", job, saved.path, new)
 
-    def _check_withheld(self, job: Job, saved: c.SavedPath, outcome: Outcome) -> None:
+    def _check_withheld(self, job: Job, saved: c.SavedPath, outcome: SaveOutcome) -> None:
         if not outcome.problem and saved.root in (read.root for read in job.read()):
             return
         if not (outcome.problem and (why := self._promotions.obstacle(job, saved.root))):

@@ -41,7 +41,7 @@ from coordination.leader.term.route_checks import ProbeListener, ProbeResult, Ro
 from coordination.leader.versions import live_files
 from coordination.queue import commands as c
 from coordination.queue.tables.url_pins import UrlPin
-from coordination.queue.versions.published_paths import History, Outcome
+from coordination.queue.versions.making import SaveHistory, SaveOutcome
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.space.amounts import Space, StoreSpace
@@ -81,15 +81,15 @@ CASES = [
         "published_paths",
         "published",
         RUNNING,
-        History([(b"out/1", 5, True)], 0),
+        SaveHistory([(b"out/1", 5, True)], 0),
         {"saves": [(b"out/1", 5, True)], "forgotten_us": 0},
     ),
     Case(
         "publish",
         "publish",
         RUNNING | {"saves": [c.SavedPath(b"out/1", "r", 1, 1, "", 5, "content")]},
-        live_files.Receipt([Outcome(3)], 200, ""),
-        {"outcomes": [Outcome(3)], "keep": 200, "pause": ""},
+        live_files.Receipt([SaveOutcome(3)], 200, ""),
+        {"outcomes": [SaveOutcome(3)], "keep": 200, "pause": ""},
     ),
     Case(
         "heartbeat",

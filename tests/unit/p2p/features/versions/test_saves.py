@@ -7,7 +7,7 @@ import zipfile
 
 import pytest
 
-from coordination.queue.versions.published_paths import History
+from coordination.queue.versions.making import SaveHistory
 from p2p.features.versions.save_times import SCAN_SECONDS
 from p2p.features.versions.saves import ServiceSaves
 from p2p.worker.snapshots.activity import FileActivity
@@ -30,7 +30,7 @@ class Service(Attempt):
         places, clocks = DeclaredOutputs(self.job), dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
         activity = FileActivity(places, self, started=self.now, borrowed={}, **clocks)
         capture = Capture(places, self.store, int)
-        self.saves = ServiceSaves(activity, capture, self, History(self.history, 0), clocks["clock"])
+        self.saves = ServiceSaves(activity, capture, self, SaveHistory(self.history, 0), clocks["clock"])
 
     def publish(self, seconds, keep=0):
         if self.saves is None:
