@@ -42,7 +42,7 @@ ABANDONED = "its loop started another iteration"  # the reason of the jobs that 
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
-REPEATED = frozenset({HUB_CACHE_MISS, NEEDS_LOG_FILES, AFTER_PAUSE, STARTS_AFRESH})  # see `coordination.repetitions`
+REPEATED = frozenset({HUB_CACHE_MISS, NEEDS_LOG_FILES, AFTER_PAUSE, STARTS_AFRESH})  # see `coordination.queue.retry`
 # With these, the worker has reported the end of the attempt, and so would have reported its start. Or it never had it.
 _START_IS_KNOWN = frozenset({
     "files_missing", "secret_missing", "image_missing", "setup_failed", "spawn_failed", "preempted", "drained",

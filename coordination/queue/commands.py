@@ -101,7 +101,7 @@ class Details(TypedDict):
     summary: NotRequired[str]  # the worker's guess at the cause. The leader moves it into the error, for display
     ran_ms: NotRequired[int]  # by the clock of its node. The leader does not journal it
     lacks_directory: NotRequired[bool]  # its process could not enter its working directory
-    rule: NotRequired[str]  # that the leader has applied (`leader.retry_decision`)
+    rule: NotRequired[str]  # that the leader has applied (`retry_decision`)
 
 
 class AttemptDone(NamedTuple):
@@ -210,7 +210,7 @@ class Lapse(NamedTuple):
 
 
 class Ruling(NamedTuple):
-    """The leader's decision about the failure of an attempt on `worker` (`leader.retry_decision`). Without one,
+    """The leader's decision about the failure of an attempt on `worker` (`retry_decision`). Without one,
     the attempt counts, the job waits for its backoff, and it avoids that worker."""
 
     id: str

@@ -21,7 +21,7 @@ from zlib import crc32
 
 import apsw
 
-from coordination import causes, job_warnings, repetitions
+from coordination import causes, job_warnings
 from coordination.causes import RELEASED, RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
@@ -1085,7 +1085,7 @@ class QueueState:
         return returned
 
     def _repeated_for(self, seq: int) -> tuple[str, ...]:
-        return repetitions.in_force(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
+        return retry.repetitions_in_force(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
 
     def _may_still_run(self, seq: int) -> bool:
         return causes.may_still_run(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())

@@ -8,6 +8,7 @@ result reflects the entries that this node has applied. The API layer decides wh
 - `files` reports stored files, `experiments` metrics and results, and `timeline` where a job's time went.
 - `history` reports the work and the incidents of the past year, and `summary` condenses them to one screen.
 - `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
+- `retry_facts` reads what the leader needs to decide a retry.
 - `tries` defines the records by which `coordination.scheduling.blame` judges nodes.
 
 Read next: `coordination.operations` combines these reads into responses.

@@ -81,7 +81,7 @@ from coordination.reads.lags import LagReads
 from coordination.reads.next_attempts import next_attempts, pending_specs
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners, unescaped_parts
-from coordination.reads.saved_work import standings
+from coordination.reads.retry_facts import standings
 from coordination.reads.series import SeriesReads
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs

@@ -20,7 +20,7 @@ from coordination.leader.retrying.attempt_ends import failure_of
 from coordination.leader.retrying.retry_decision import RetryDecision, decide
 from coordination.leader.term.leases import AttemptId, HangReport, Lease
 from coordination.queue import commands as c
-from coordination.reads.saved_work import JobStanding
+from coordination.reads.retry_facts import JobStanding
 from coordination.wording import span
 
 FRESH_MS = 15_000  # a member whose report is older counts as unreachable

@@ -15,11 +15,11 @@ from coordination.leader.attempts.leasing import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
 from coordination.leader.retrying.attempt_ends import rulings_of, with_rulings
-from coordination.leader.retrying.failure_signs import with_valid_details
 from coordination.leader.term.endings import Ending
 from coordination.leader.term.leases import AttemptId
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
+from coordination.reads.retry_facts import with_valid_details
 
 
 class ResultRecorder:

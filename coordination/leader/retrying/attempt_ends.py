@@ -1,4 +1,11 @@
-"""Collects the facts about failed attempts for `retry_decision`, and prepares its decisions for the journal."""
+"""Takes failed attempts through `retry_decision`, which describes a retry from start to end.
+
+The rules are pure, so everything that must be looked up or awaited happens here, before they are asked. `with_rulings`
+reads each job's facts from the queue (`coordination.reads.retry_facts`), and adds those that exist only in the leader's
+memory: whether a needed component was down, whether an untried node fits the job, and whether a member of a gang has
+only failed because of another member. Its callers put the results and the rulings into one journal entry, which is a
+`Finish` for a worker's report and an `Expire` for a lapsed lease.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +17,10 @@ from coordination import job_warnings
 from coordination.causes import GPU_FAILED, MEMBER_LOST
 from coordination.leader.components.readiness import needed_is_down
 from coordination.leader.core import LeaderCore
-from coordination.leader.retrying.failure_signs import signs_of, with_summary
 from coordination.leader.retrying.retry_decision import STOPPED_WORKING, AttemptFailure, RetryDecision, decide
 from coordination.queue import commands as c
-from coordination.reads.saved_work import JobStanding, SavedWork
-from coordination.repetitions import pause_can_cause
+from coordination.queue.retry import pause_can_cause
+from coordination.reads.retry_facts import JobStanding, SavedWork, signs_of, with_summary
 from coordination.scheduling.fit import need_of
 
 SILENT_SHARE = 0.4  # of a lease: a member that was silent for this long has missed two heartbeats

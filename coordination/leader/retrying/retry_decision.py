@@ -1,12 +1,25 @@
-"""Decides what follows a failed attempt. Pure.
+"""Decides whether a failed attempt is retried, and whether it counts. Pure.
 
-`decide` applies the first of the `RULES` that matches. It is asked about results, lost machines (`attempt_ends`) and
-hangs alike. The leader journals the decision as a `commands.Ruling`, so that voters of every version act alike.
-
-**Renaming a program's files or rewording its errors never changes whether it is retried.** The rules use how the
+The invariant: renaming a program's files or rewording its errors never changes whether it is retried. Users run
+programs that we have never seen, so a rule about names or texts would be wrong for some of them. The rules use how the
 attempt ended, how long it ran, and what it did to its files. They read an error only to undo a choice of our own, such
 as a pipe, a pause or a GPU. Guesses (`JobStanding.saved`, `FailureSigns.import_error`) choose only the delay, the node
 and the snapshot of the next attempt.
+
+A retry happens in this order:
+
+1. A worker reports a failed attempt, or the leader gives one up because its lease has lapsed. Both lead to
+   `with_rulings` in `attempt_ends`.
+2. That function builds an `AttemptFailure`. It takes the job's policy, its history and the signs in its result from
+   `coordination.reads.retry_facts`, and adds what only the leader knows about nodes and gangs.
+3. `decide` applies the first of the `RULES` that matches. The rule's `RetryOutcome` says whether the job fails and
+   whether the attempt counts. `_placement` adds when and where the next attempt may start.
+4. The leader journals the decision as a `commands.Ruling`, in the entry that ends the attempt. Voters never apply the
+   rules themselves, so those of every release act alike, and a rule can change without a migration.
+5. `_attempt_failed` in `coordination.queue.state_machine` carries out the ruling. `coordination.queue.retry` describes
+   those steps, and has the backoff and the repetitions.
+
+The leader also calls `decide` about a hanging attempt that still runs (`coordination.leader.attempts.hangs`).
 """
 
 from __future__ import annotations
@@ -32,10 +45,9 @@ from coordination.causes import (
     marked_final,
 )
 from coordination.job_warnings import first_of
-from coordination.leader.retrying.failure_signs import FailureSigns
 from coordination.queue import commands as c
-from coordination.reads.saved_work import JobRetryChoices, JobStanding
-from coordination.repetitions import AFRESH, HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
+from coordination.queue.retry import AFRESH, HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
+from coordination.reads.retry_facts import FailureSigns, JobRetryChoices, JobStanding
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
 MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
@@ -54,6 +66,8 @@ _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"
 
 
 class RetryOutcome(Enum):
+    """What a rule does. The values are the texts of docs/reference/retries.md."""
+
     FAILS = "Fails"
     COUNTS = "Retried if an attempt is left"
     RENEWS = "Retried, attempts renewed"
@@ -176,6 +190,8 @@ class AttemptFailure(NamedTuple):
     has_untried_node: bool = True  # a node that is not in `tried_nodes` may fit the job
     need_down: str = ""  # a component that it needs, and that was not ready
 
+    # -- how the attempt ended -----------------------------------------------------------------------------------------
+
     @property
     def exit_code(self) -> int | None:
         return self.done.exit_code if self.done.cause in ("exit", DISK_QUOTA) else None
@@ -224,7 +240,8 @@ class AttemptFailure(NamedTuple):
 
     @property
     def may_be_due_to_restore(self) -> bool:
-        """An interruption may have left files that the program cannot load. It would not have met them undisturbed."""
+        """Whether an interruption may have left files that the program cannot load. The error is then not the
+        program's own, because an undisturbed run would never have met those files."""
         cause = self.job.previous_cause
         was_interrupted = cause not in ("", BY_HAND) and not cause.startswith(OWN_ERROR)
         return was_interrupted and self.job.was_restored and not self.may_have_advanced
@@ -246,9 +263,12 @@ class AttemptFailure(NamedTuple):
 
     @property
     def is_lost_before_start(self) -> bool:
-        """A silent node may have started the job's last attempt without reporting it."""
+        """Whether the machine or the GPU was lost before the program ran. A silent node may have started the attempt
+        without reporting it, so a lapse of the job's last attempt counts."""
         may_exceed_attempts = self.done.cause == "lease_lapsed" and not self.has_attempt_left
         return not self.has_started and (self.done.cause == GPU_FAILED or (self.is_lapse and not may_exceed_attempts))
+
+    # -- whether the next attempt gets another snapshot ----------------------------------------------------------------
 
     @property
     def may_have_advanced(self) -> bool:
@@ -268,11 +288,14 @@ class AttemptFailure(NamedTuple):
 
     @property
     def falls_back(self) -> bool:
-        """The files of a long attempt may have work that was not recognized, which a fallback would discard. An error
-        that only confirms the previous one says nothing about the snapshot."""
+        """Whether the next attempt starts from another snapshot. It does not after a long attempt, whose files may have
+        unrecognized work that a fallback would discard. Nor does it after an error that only confirms the previous
+        one, because that is no evidence against the snapshot."""
         is_confirmed = self.is_final_error and self.job.previous_cause != BY_HAND
         is_possible = self.job.can_fall_back and not self.job.is_fallback and not is_confirmed
         return is_possible and self.has_failed_before_saving and not self.may_have_advanced
+
+    # -- whether the attempts are renewed ------------------------------------------------------------------------------
 
     @property
     def may_renew(self) -> bool:
@@ -280,13 +303,15 @@ class AttemptFailure(NamedTuple):
 
     @property
     def is_interrupted_at_work(self) -> bool:
-        """A program that writes its log and then takes its machine down must not do that to the whole fleet."""
+        """Whether an interruption renews the attempts. After `MAX_DOUBTED_ATTEMPTS`, changed files are not enough: a
+        program that writes its log and then takes its machine down must not do that to the whole fleet."""
         is_trusted = self.job.attempt <= MAX_DOUBTED_ATTEMPTS or self.may_have_advanced
         return self.done.cause in INTERRUPTIONS and self.may_renew and self.job.has_changed and is_trusted
 
     @property
     def is_replaced(self) -> bool:
-        """One of many copies must not end a job of weeks by three rare failures."""
+        """Whether a rare failure of a component other than the first renews its attempts. One of many copies must not
+        end a job of weeks by three such failures."""
         is_rare = self.done.cause in INTERRUPTIONS or (self.ran_ms >= LONG_MS and not self.policy.has_ports)
         is_free = self.done.cause in c.UNSPENT or self.is_lost_before_start
         return self.policy.is_replaceable and self.may_renew and is_rare and not is_free
@@ -299,6 +324,8 @@ class AttemptFailure(NamedTuple):
     def recent_crashes(self) -> int:
         recent = (retry for retry in self.job.uncounted if self.now_ms - retry.at_ms < CRASH_WINDOW_MS)
         return sum(retry.cause.partition(":")[0] in CRASHES for retry in recent)
+
+    # -- whether another attempt has a chance --------------------------------------------------------------------------
 
     @property
     def obstacle(self) -> str:
@@ -321,6 +348,8 @@ class AttemptFailure(NamedTuple):
         """Whether it may have run out of memory through a leak, which a restart undoes."""
         return self.job.has_changed or self.ran_ms >= LONG_MS
 
+    # -- whether a choice of our own may be the cause ------------------------------------------------------------------
+
     @property
     def needs_indexes(self) -> bool:
         wants = self.policy.wants_indexes
@@ -329,7 +358,8 @@ class AttemptFailure(NamedTuple):
 
     @property
     def needs_own_hub_cache(self) -> bool:
-        """Later attempts get the variable again, so a second repetition needs a fresh set of attempts."""
+        """Whether to repeat the attempt without our ``HF_HUB_CACHE``. Later attempts get that variable again, so a
+        second repetition needs a fresh set of attempts."""
         if self.done.cause != "exit" or HUB_CACHE.cause not in self.signs.suspected or self.policy.is_interactive:
             return False
         if self.policy.max_attempts == 1 or self.is_listed:  # its user forbids a retry
@@ -354,7 +384,8 @@ class AttemptFailure(NamedTuple):
 
     @property
     def may_need_new_folder(self) -> bool:
-        """Its user did not ask for the restore, so no limit on retries applies. Another snapshot is tried first."""
+        """Whether to repeat the attempt without its restored files. The user did not ask for the restore, so the user's
+        limits on retries do not apply. Another snapshot is tried first."""
         if AFRESH.cause not in self.signs.suspected or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
             return False
         if self.signs.has_written and any(key_of(retry.cause) == "exit" for retry in self.job.retries):
@@ -371,6 +402,8 @@ class AttemptFailure(NamedTuple):
         if repetition is PAUSE:
             return pause_can_cause(self.done.cause, self.done.exit_code) and not self.lacks
         return self.done.cause == "exit"
+
+    # -- what the node lacked, and the cause for the history -----------------------------------------------------------
 
     @property
     def missing(self) -> str:

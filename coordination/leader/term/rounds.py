@@ -23,7 +23,6 @@ from itertools import count, groupby
 from typing import Any, NamedTuple, cast
 
 from config import json_text
-from coordination import repetitions
 from coordination.causes import HUNG_UP
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import NODE, is_outdated, needed_by
@@ -39,7 +38,7 @@ from coordination.leader.term.expected_jobs import ExpectedJob, ExpectedJobs
 from coordination.leader.term.leases import AttemptId, Exit, Lease, LeaseTable
 from coordination.leader.term.route_checks import RouteCheckScheduler
 from coordination.queue import commands as c
-from coordination.queue import traits
+from coordination.queue import retry, traits
 from coordination.queue.claimed import Claimed
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.rows import rows_as
@@ -887,7 +886,7 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     if job.needs_gpu_indexes and "cuda_devices" not in spec:
         sent |= {"cuda_devices": "index", "switched_to_indexes": True}
     if job.repeated_for:
-        sent |= repetitions.fields_of(job.repeated_for)
+        sent |= retry.fields_of_repetitions(job.repeated_for)
     if spec.get("cwd") and job.earlier_may_run:
         sent["earlier_may_run"] = True
     if job.windows:

@@ -1,4 +1,4 @@
-"""The warnings that ask the leader to repeat a failed attempt (`coordination.repetitions`), and those that say how a
+"""The warnings that ask the leader to repeat a failed attempt (`coordination.queue.retry`), and those that say how a
 later attempt differs. `inputs.hub_caches` has those about the hub's cache."""
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ import time
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
-from coordination.repetitions import PAUSE_SECONDS
+from coordination.queue.retry import PAUSE_SECONDS
 from p2p.worker.attempt.local_job import LocalJob
 
 # A pipe rejects fsync and truncate with EINVAL, and seek and tell with ESPIPE. Python names no call, and no file.

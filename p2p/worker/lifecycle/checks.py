@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values import ignored_files
-from coordination.repetitions import pause_can_cause
+from coordination.queue.retry import pause_can_cause
 from coordination.scheduling.cuda_oom import TAIL_BYTES
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting

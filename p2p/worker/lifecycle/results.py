@@ -20,8 +20,8 @@ from coordination.causes import (
 )
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
-from coordination.leader.retrying import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
+from coordination.reads import retry_facts
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs
@@ -117,7 +117,7 @@ def result_of(
         failure = None if ok else job.reportable(_with_advice(ending, job, report, has_failed=has_failed) + disk)
         warnings = job.masked(warnings)
         error = error_text.joined([failure, *job_warnings.messages(warnings)])
-        details = failure_signs.details_of(job.reportable(ending), warnings)
+        details = retry_facts.details_of(job.reportable(ending), warnings)
         if not ok and report.started_ms and report.ended_ms:
             details["ran_ms"] = report.ended_ms - report.started_ms
         if cause != INCOMPLETE and (summary := _summary(ending, job, report)):

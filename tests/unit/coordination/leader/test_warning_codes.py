@@ -14,12 +14,12 @@ import pytest
 from coordination import job_warnings
 from coordination.job_warnings import CATALOGUE, JobWarning, WarningKind
 from coordination.jobs import error_text, outcome
-from coordination.leader.retrying.failure_signs import details_of
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
+from coordination.reads.retry_facts import details_of
 from p2p.cli.follow import WarningNotice
 from tests.unit.coordination.drive import T0, Queue, dump, new_job
 from tests.unit.coordination.leader.harness import LeaderWithWorkers

@@ -11,10 +11,9 @@ from typing import Any, NamedTuple
 from coordination.job_warnings import UNPARSED_UUID
 from coordination.leader.term.leases import LeaseVerdict
 from coordination.queue import commands as c
-from coordination.queue.retry import MAX_BACKOFF_MS
+from coordination.queue.retry import HUB_CACHE, MAX_BACKOFF_MS, REPETITIONS, Repetition
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
-from coordination.repetitions import HUB_CACHE, REPETITIONS, Repetition
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 NODES = ("n1", "n2", "n3")

@@ -9,7 +9,7 @@ from coordination.causes import in_words, not_counted
 from coordination.leader.term.leases import AttemptId
 from coordination.leader.term.rounds import WorkerCapacity, for_worker
 from coordination.queue import commands as c
-from coordination.repetitions import HUB_CACHE, LOG_FILES, PAUSE, REPETITIONS
+from coordination.queue.retry import HUB_CACHE, LOG_FILES, PAUSE, REPETITIONS
 from coordination.scheduling.fit import Offer
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.dispatcher_client import capacity_message, capacity_of

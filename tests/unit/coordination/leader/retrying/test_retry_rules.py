@@ -13,7 +13,7 @@ from coordination.causes import HUB_CACHE_MISS, RELEASED, RETRY, STARTS_AFRESH, 
 from coordination.leader.retrying import attempt_ends
 from coordination.leader.retrying.retry_decision import RULES, AttemptFailure, RetryDecision, RetryOutcome, decide
 from coordination.queue import commands as c
-from coordination.repetitions import REPETITIONS
+from coordination.queue.retry import REPETITIONS
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.retrying.generated_failures import play
 from tests.unit.coordination.leader.test_new_leader import leading

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from coordination.repetitions import PAUSE_SECONDS
+from coordination.queue.retry import PAUSE_SECONDS
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.allocations import Allocations

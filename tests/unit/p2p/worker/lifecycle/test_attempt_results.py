@@ -8,8 +8,8 @@ import msgpack
 import pytest
 
 from coordination import job_warnings
-from coordination.leader.retrying.failure_signs import FailureSigns, signs_of, with_summary, with_valid_details
 from coordination.queue.commands import AttemptDone
+from coordination.reads.retry_facts import FailureSigns, signs_of, with_summary, with_valid_details
 from p2p.runner.client import AttemptReport
 from p2p.runner.logs import tail
 from p2p.runner.masking import Mask
