@@ -2738,14 +2738,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a reader that returns to @new skips a restored batch": Fault(
         "5bcf4085d",
-        "coordination/queue/versions/rewinding.py",
+        "coordination/queue/versions/rolling_back.py",
         "return bool(self._run(_HAS_READ_NEW,",
         "return False and bool(self._run(_HAS_READ_NEW,",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_reader_that_has_another_window_for_a_while_is_told_of_a_restored_batch",
     ),
     "a reader that a roll-back has moved forward skips a restored batch": Fault(
         "589325fd2",
-        "coordination/queue/versions/rewinding.py",
+        "coordination/queue/versions/rolling_back.py",
         "= min(used, lowest[",
         "= max(used, lowest[",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_restored_batch_that_the_roll_back_itself_has_passed_is_reported",

@@ -6,8 +6,7 @@ entry. Nothing here is kept in a leader's memory.
 
 - `making` makes every version. Start there.
 - `keeping` has the holds, and finds what a `keep` deletes. It follows the queue's copy of the `keep_rules`.
-- `rolling_back` withdraws, restores and drops versions, by the ancestors that `descent` records. `rewinding` moves
-  the readers of ``@new`` for it.
+- `rolling_back` withdraws, restores and drops versions, by the ancestors that `descent` records.
 - `names` is what the state machine calls for those three.
 - `tracking` is what it calls when a job of a series, or one with late inputs, is created, claimed or finished.
 - `choosing` chooses inputs such as ``games@last2000``, and `gaps` notices what `keep` has deleted from them.

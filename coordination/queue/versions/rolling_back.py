@@ -1,12 +1,27 @@
 """Takes versions away at a user's request: by a roll-back, which can be undone, or by a drop, which cannot.
 
 The invariant: after a roll-back, nothing that descends from a withdrawn version is chosen again, unless it belongs to
-another user. One entry withdraws the versions, cancels their readers and rewinds the readers of ``@new``
-(`rewinding`), so a trainer cannot outrun it. `descent` keeps the jobs that it may not cancel from publishing.
+another user. A bad model spreads through the games that it played and the models that learned from those, so taking
+back one name would not be enough. A single entry does all the work, so that a trainer cannot outrun it.
 
-A withdrawn version moves to a table of its own, which no input, trigger or `keep` reads. Rolling back to such a version
-moves the cuts that took it just far enough to leave it. That restores its ancestors, and whatever else only they took.
-Undoing such a restoration cuts the restored line off again.
+`RollBack` first decides, without changing anything:
+
+1. It makes a *cut*, which is the point after which the name's versions are withdrawn (`descent`). It finds the versions
+   of all names that descend from a version beyond the cut.
+2. It finds the unfinished jobs that have read one of them. The state machine cancels those, and services restart
+   instead. A job that the caller may not cancel keeps running, but the cut keeps it from publishing (`making`).
+3. `_Rewinding` moves each reader of ``@new`` to the last version that its surviving publications have read. A trainer
+   thus learns again from the batches that went into its withdrawn models. Every version that a reader will never get is
+   reported.
+
+`RollBack.plan` describes that, also for a dry run, and `RollBack.carry_out` writes it. A withdrawn version moves to a
+table of its own, which no input, trigger or `keep` reads. `keeping` deletes it after a day, unless it is held.
+
+Rolling back to a withdrawn version is a *restoration*. It moves the cuts that took that version just far enough to
+leave it. That restores its ancestors, and whatever else only those cuts took. Undoing a restoration cuts the restored
+line off again.
+
+`drop` deletes versions immediately, and leaves their descendants alone.
 """
 
 # ruff: noqa: S608 - the statements are built from constants
@@ -14,13 +29,14 @@ Undoing such a restoration cuts the restored line off again.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Annotated, NamedTuple
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, NamedTuple, TypeVar
 
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused
-from coordination.jobs.series import MARK
+from coordination.jobs.series import MARK, JobSeries
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.queue import commands as c
@@ -28,11 +44,11 @@ from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
 from coordination.queue.tables.files import FileTable, Version
-from coordination.queue.versions import descent, keep_rules, series, serving
+from coordination.queue.versions import descent, gaps, keep_rules, series, serving
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.descent import Cut
+from coordination.queue.versions.keep_rules import KeepRules
 from coordination.queue.versions.keeping import PIN
-from coordination.queue.versions.rewinding import Rewind, Rewinding, VersionId, by_name, numbers_of, series_of
 from coordination.responses import says
 from coordination.wording import few
 
@@ -75,6 +91,26 @@ _PASSES_OVER = (
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
 ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
 
+_HAS_READ_NEW = (
+    "SELECT 1 FROM tracked_jobs t CROSS JOIN jobs j USING (seq), json_each(CAST(j.spec AS TEXT), '$.inputs') i "
+    f"WHERE t.outcome = '{series.COMPLETED}' AND t.series = :key "
+    f"AND i.value ->> 'choice' = '{choices.NEW}' AND i.value ->> 'name' = :name "
+    f"""AND CAST(j.spec AS TEXT) ->> ('$.{MARK}.uses."' || :name || '"[1]') >= :used LIMIT 1"""
+)
+
+
+T = TypeVar("T")
+VersionId = tuple[str, int]
+
+
+class Rewind(TypedDict):
+    """A reader of `@new` whose position has changed."""
+
+    series: str
+    name: str
+    used: Annotated[int, says("the last version that now counts as used")]
+    missing: Annotated[str, says("versions that it will not get, such as `3-7+9`; empty: none")]
+
 
 class RollBackPlan(TypedDict):
     """What a roll-back does. Each list of versions has an entry for each name, such as `games@51-60`."""
@@ -95,7 +131,7 @@ class RollBackPlan(TypedDict):
     jobs_of_others: Annotated[list[str], says("readers that keep running, but publish nothing; the first thousand")]
 
 
-class Reader(NamedTuple):
+class _Reader(NamedTuple):
     """An unfinished job or array."""
 
     seq: int
@@ -103,6 +139,9 @@ class Reader(NamedTuple):
     group: str
     user: str
     is_recurring: bool
+
+
+# -- roll-backs --------------------------------------------------------------------------------------------------------
 
 
 class RollBack:
@@ -113,19 +152,23 @@ class RollBack:
         self._rules = keep_rules.stored(run) or keep_rules.NONE
         name, version = command.name, command.version
         self._check_target()
+
+        # The versions to withdraw and to restore.
         self._target = descent.of_versions(run, name, [(version, version)])
         self._opened = self._cuts_to_open()
         self._cuts = [Cut(0, name, version), *self._cuts_to_repeat()]
         self._beyond = {
             (of, number): json.loads(ancestors)
             for cut in self._cuts
-            for of, number, ancestors in run(_BEYOND, cut._asdict() | {"path": _path(cut.name)}).fetchall()
+            for of, number, ancestors in run(_BEYOND, cut._asdict() | {"path": _json_path(cut.name)}).fetchall()
         }
         self._restored = self._restoration() if self._opened else {}
         self._may_change = {of: self._refusal(of) is None for of, _ in (*self._beyond, *self._restored)}
         self._withdrawn = sorted(found for found in self._beyond if self._may_change[found[0]])
         self._restored = {found: cut for found, cut in self._restored.items() if self._may_change[found[0]]}
         self._emptied = self._emptied_names()
+
+        # The jobs to cancel, and the services that must start without their own files.
         self._services = serving.unfinished(run)
         readers = self._readers()
         self.cancelled = [job for job in readers if not command.only_own or job.user == command.user]
@@ -136,8 +179,10 @@ class RollBack:
                 self._spoiled.add(seq)
             elif id not in self._spared:
                 self._spared.append(id)
+
+        # The new positions of the readers of @new.
         withdrawn = {found: self._beyond[found] for found in self._withdrawn}
-        self._rewinding = Rewinding(run, self._rules, (name, version), withdrawn, self._restored)
+        self._rewinding = _Rewinding(run, self._rules, (name, version), withdrawn, self._restored)
 
     def _refusal(self, name: str) -> Refused | None:
         return self._files.refusal(name, self._command.user, only_own=self._command.only_own)
@@ -149,7 +194,7 @@ class RollBack:
         if refused := self._refusal(name):
             raise refused
         if not self._files.has(name, version):
-            present = shortened(choices.ranges_text(choices.as_ranges(numbers_of(self._run, name)))) or "none"
+            present = shortened(choices.ranges_text(choices.as_ranges(_numbers_of(self._run, name)))) or "none"
             raise Refused(404, f"{name} has no version {version}; those that exist are {present}", field="version")
 
     def _cuts_to_open(self) -> list[Cut]:
@@ -183,8 +228,12 @@ class RollBack:
     def _may_be_mixed(self, line: Cut, restoration: Cut) -> bool:
         """Whether a surviving version or job may have read a restored line together with later versions of its name.
         Only its highest ancestor is recorded, so the line must then stay."""
-        values = {"path": _path(line.name), "highest": line.highest, "n": restoration.n}
-        values |= {"own_path": _path(self._command.name), "name": self._command.name, "last": self._command.version}
+        values = {"path": _json_path(line.name), "highest": line.highest, "n": restoration.n}
+        values |= {
+            "own_path": _json_path(self._command.name),
+            "name": self._command.name,
+            "last": self._command.version,
+        }
         return bool(self._run(_LATER_READERS, values).fetchall())
 
     def _restoration(self) -> dict[VersionId, int]:
@@ -200,23 +249,24 @@ class RollBack:
         return restored
 
     def _emptied_names(self) -> list[str]:
-        restored = by_name(self._restored)
-        lost = by_name(self._withdrawn)
-        emptied = [name for name in lost if name not in restored and numbers_of(self._run, name) == lost[name]]
+        restored = _by_name(self._restored)
+        lost = _by_name(self._withdrawn)
+        emptied = [name for name in lost if name not in restored and _numbers_of(self._run, name) == lost[name]]
         if (continued := [name for name in emptied if name in self._rules.continued]) and not self._command.may_empty:
             problem = f"that would withdraw every version of {few(continued)}, from which a trainer continues"
             raise Refused(409, f"{problem}; {ALLOW_EMPTY}", field="version")
         return emptied
 
-    def _readers(self) -> list[Reader]:
-        """The newest first, so that none is cancelled merely as the dependent of another. They include the populator's
-        jobs that would publish a withdrawn name with replaced code, which may be the code that spoiled it. An iteration
-        of a loop is repeated as a whole, so all its jobs go with one."""
-        names = (json.dumps(list(by_name(self._withdrawn))),)
+    def _readers(self) -> list[_Reader]:
+        """The jobs to cancel. The newest comes first, so that none is cancelled merely as the dependent of another.
+
+        They include the populator's jobs that would publish a withdrawn name with replaced code, which may be the code
+        that spoiled it. An iteration of a loop is repeated as a whole, so all its jobs are cancelled with any one."""
+        names = (json.dumps(list(_by_name(self._withdrawn))),)
         found = {*self._jobs(_PUBLISHES_WITH_OLD_CODE, names)}
         found.update(self._jobs(_PASSES_OVER, (json.dumps(list(self._restored)),)) if self._restored else ())
         for cut in self._cuts:
-            found.update(self._jobs_and_arrays(_IS_BEYOND, (_path(cut.name), cut.last + 1, cut.highest)))
+            found.update(self._jobs_and_arrays(_IS_BEYOND, (_json_path(cut.name), cut.last + 1, cut.highest)))
         for group in {job.group for job in found if job.is_recurring and job.group.startswith(name_of(""))}:
             found.update(job for job in self._jobs_and_arrays("grp = ?", (group,)) if job.is_recurring)
         arrays = {job.id for job in found}
@@ -236,8 +286,8 @@ class RollBack:
         return not any(cut.takes(part.highest) for part in lasting for cut in self._cuts)
 
     def _restarted(self) -> list[str]:
-        """See `coordination.leader.auto_submit.service_updates`."""
-        withdrawn, cancelled = by_name(self._withdrawn), {job.seq for job in self.cancelled}
+        """The ids of the services that `coordination.leader.auto_submit.service_updates` will restart."""
+        withdrawn, cancelled = _by_name(self._withdrawn), {job.seq for job in self.cancelled}
         found = []
         for seq, id, spec in self._services:
             read = [(given["name"], *span) for given in serving.fixed_inputs(spec) for span in descent.ranges_of(given)]
@@ -246,15 +296,15 @@ class RollBack:
                 found.append(id)
         return found
 
-    def _jobs(self, condition: str, values: Sequence[object]) -> list[Reader]:
-        return [Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {condition}", values).fetchall()]
+    def _jobs(self, condition: str, values: Sequence[object]) -> list[_Reader]:
+        return [_Reader(*row) for row in self._run(f"{_UNFINISHED_JOBS} AND {condition}", values).fetchall()]
 
-    def _jobs_and_arrays(self, condition: str, values: Sequence[object]) -> Iterator[Reader]:
+    def _jobs_and_arrays(self, condition: str, values: Sequence[object]) -> Iterator[_Reader]:
         yield from self._jobs(condition, values)
         query = f"SELECT seq, id, grp, template FROM arrays j WHERE finished_ms IS NULL AND {condition}"
         for seq, id, group, template in self._run(query, values).fetchall():
             spec = specs.of_template(template)
-            yield Reader(seq, id, group, spec.get("user") or "", bool(spec.get("recurring")))
+            yield _Reader(seq, id, group, spec.get("user") or "", bool(spec.get("recurring")))
 
     # -- the outcome ---------------------------------------------------------------------------------------------------
 
@@ -263,7 +313,7 @@ class RollBack:
         sources = (
             (name, version)
             for name, last in highest.items()
-            for version in numbers_of(self._run, name, self._target.highest.get(name, 0), last)
+            for version in _numbers_of(self._run, name, self._target.highest.get(name, 0), last)
         )
         return [found for found in sources if found not in self._beyond]
 
@@ -284,7 +334,7 @@ class RollBack:
         }
 
     def carry_out(self, files: FileTable, now_ms: int) -> None:
-        """The caller cancels the jobs."""
+        """Writes the decision. The caller cancels the jobs in `cancelled`."""
         run = self._run
         positions = self._rewinding.carry_out()
         n, *_ = [descent.add_cut(run, cut) for cut in self._cuts]
@@ -293,15 +343,15 @@ class RollBack:
         for cut in self._opened:
             run("UPDATE cuts SET last = ? WHERE n = ?", (cut.highest, cut.n))
         for found in self._withdrawn:
-            _withdraw(run, found, series_of(run, found, "lineage"), n, now_ms)
+            _withdraw(run, found, _publishing_series(run, found, "lineage"), n, now_ms)
         for found in self._restored:
             _restore(run, files, found)
         serving.mark_spoiled(run, self._cuts, self._command.user if self._command.only_own else None)
 
 
 def _withdraw(run: RunStatement, version: VersionId, key: str, cut: int, now_ms: int) -> None:
-    """Its number counts as dropped, so that it is never given again. Its content does not, because a repeated
-    training may rightly give the same."""
+    """Moves a version to ``withdrawn_versions``. Its number counts as dropped, so that it is never given again. Its
+    content does not, because a repeated training may rightly give the same."""
     is_version = "WHERE name = ? AND version = ?"
     run(
         f"INSERT INTO withdrawn_versions SELECT {_COLUMNS}, ?, ?, ? FROM files {is_version}",
@@ -319,6 +369,125 @@ def _restore(run: RunStatement, files: FileTable, version: VersionId) -> None:
     run(f"UPDATE lineage SET series = ? {is_version}", (key, *version))
     for table in ("withdrawn_versions", "dropped_versions"):
         run(f"DELETE FROM {table} {is_version}", version)
+
+
+# -- the readers of ``@new`` -------------------------------------------------------------------------------------------
+
+
+class _Rewinding:
+    """Finds the new positions of the readers of ``@new``, and the versions that they will miss.
+
+    It is built before the roll-back to `target` changes anything. `withdrawn` has the ancestors of each version that
+    the roll-back withdraws, and `restored` the cut that had taken each version that it restores."""
+
+    def __init__(
+        self,
+        run: RunStatement,
+        rules: KeepRules,
+        target: VersionId,
+        withdrawn: Mapping[VersionId, Mapping[str, int]],
+        restored: Mapping[VersionId, int],
+    ) -> None:
+        self._run, self._rules, self._target = run, rules, target
+        self._withdrawn, self._restored = withdrawn, restored
+        self._lost = _grouped((_publishing_series(run, found, "lineage"), found) for found in withdrawn)
+        self._regained = _grouped((_publishing_series(run, found, "withdrawn_versions"), found) for found in restored)
+        self._positions = dict(self._new_positions())
+
+    def carry_out(self) -> dict[str, int]:
+        """Returns all positions, by name and series. The cut keeps them for a later restoration. For a reader that
+        moves forward it is the old one, because that reader has not read the withdrawn versions that it passes."""
+        lowest = dict(self._run("SELECT name || ' ' || series, version FROM used_versions ORDER BY 1", ()).fetchall())
+        for (kind, name, key), used in self._positions.items():
+            update = "UPDATE used_versions SET version = ? WHERE kind = ? AND name = ? AND series = ?"
+            self._run(update, (used, kind, name, key))
+            lowest[f"{name} {key}"] = min(used, lowest[f"{name} {key}"])
+        return lowest
+
+    def _new_positions(self) -> Iterator[tuple[tuple[str, str, str], int]]:
+        """By kind, name and series of a row of ``used_versions``. A series that loses or regains a publication returns
+        to the last version that its surviving publications have read."""
+        for kind, name, key, used in self._run("SELECT kind, name, series, version FROM used_versions", ()).fetchall():
+            if (key in self._lost or key in self._regained) and self._may_read_new(kind, name, key, used):
+                if surviving := self._surviving(key):
+                    last = max(self._read_by(surviving, name), default=0)
+                else:
+                    last = self._last_unaffected(self._lost[key], name)
+                if (last < used and key in self._lost) or (last > used and key in self._regained):
+                    yield (kind, name, key), last
+
+    def _may_read_new(self, kind: str, name: str, key: str, used: int) -> bool:
+        """A series whose kind now has another window counts until it has run with that one, because a revert would
+        continue from the position that ``@new`` has reached."""
+        if _is_reader_or_absent(self._rules, kind, name, key):
+            return True
+        return bool(self._run(_HAS_READ_NEW, {"key": key, "name": name, "used": used}).fetchall())
+
+    def _surviving(self, key: str) -> set[VersionId]:
+        published = self._run("SELECT name, version FROM lineage WHERE series = ?", (key,)).fetchall()
+        return {*published, *self._regained.get(key, ())}.difference(self._withdrawn)
+
+    def _last_unaffected(self, withdrawn: Sequence[VersionId], name: str) -> int:
+        """For a series whose other publications `keep` has deleted. It need not repeat the work from before the target,
+        unless it is a trainer, which has lost all that it learned."""
+        if name != self._target[0] or any(found[0] in self._withdrawn[found] for found in withdrawn):
+            return 0
+        return min([self._target[1], *(read - 1 for read in self._read_by(withdrawn, name))])
+
+    def _read_by(self, publications: Iterable[VersionId], name: str) -> set[int]:
+        records = filter(None, (lineage.of_version(self._run, *found) for found in publications))
+        texts = (read["versions"] for made in records for read in made["made_from"] if read.get("name") == name)
+        return {n for text in texts for first, last in choices.ranges_of(text) for n in range(first, last + 1)}
+
+    def rewinds(self) -> Iterator[Rewind]:
+        """A reader misses what `keep` has deleted after its position, and what it has passed in vain."""
+        for series_key, name, rows in self._readers_of_new():
+            after = (self._positions.get((kind, name, key), used) for (kind, key), used in rows.items())
+            position, before = max(after, default=0), max(rows.values(), default=0)
+            passed = self._passed(name, [key for _, key in rows], before, position)
+            if position != before or passed:
+                missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
+                text = shortened(choices.ranges_text(missing))
+                yield {"series": series_key, "name": name, "used": position, "missing": text}
+
+    def _readers_of_new(self) -> Iterator[tuple[str, str, Mapping[tuple[str, str], int]]]:
+        """The key of each, with the name that it reads and its `series.positions`. Some have left the definition."""
+        readers = [(reader, name) for name, of_name in sorted(self._rules.readers.items()) for reader in of_name]
+        stored = self._run("SELECT kind, name, series, params, version FROM used_versions", ()).fetchall()
+        others = [
+            (JobSeries(kind, tuple(sorted(json.loads(params).items()))), name)
+            for kind, name, key, params, used in stored
+            if self._may_read_new(kind, name, key, used)
+        ]
+        seen = set[tuple[str, str]]()
+        for n, (reader, name) in enumerate((*readers, *others)):
+            if n < len(readers) or (name, reader.key) not in seen:
+                rows = series.positions(self._run, reader, name, self._rules.former_names)
+                seen.update((name, key) for _, key in rows)
+                yield reader.key, name, rows
+
+    def _passed(self, name: str, keys: Sequence[str], before: int, position: int) -> list[int]:
+        """The versions up to a reader's new `position` that none of its surviving publications has read. They are
+        restored, or went into a withdrawn publication, or lie after its position `before`."""
+        restored = {version: cut for (of, version), cut in self._restored.items() if of == name}
+        cuts = self._run("SELECT n, positions FROM cuts", ()).fetchall() if restored else ()
+        earlier = {n: max((json.loads(text).get(f"{name} {key}", 0) for key in keys), default=0) for n, text in cuts}
+        found = {version for version, cut in restored.items() if version > earlier[cut]}
+        found |= self._read_by((lost for key in keys for lost in self._lost.get(key, ())), name)
+        found.update(_numbers_of(self._run, name, before, position))
+        if not (found := {version for version in found if version <= position}):
+            return []
+        dropped = self._run("SELECT version FROM dropped_versions WHERE name = ?", (name,)).fetchall()
+        gone = {version for (version,) in dropped}.union(_by_name(self._withdrawn).get(name, ())) - restored.keys()
+        return sorted(found - gone - self._read_by((kept for key in keys for kept in self._surviving(key)), name))
+
+
+def _is_reader_or_absent(rules: KeepRules, kind: str, name: str, key: str) -> bool:
+    """A series that has left the definition counts too, because an operator may remove a trainer during a roll-back."""
+    present = keep_rules.all_names(rules.former_names, kind)[0]
+    reads = {(of, reader.key) for of, readers in rules.readers.items() for reader in readers if reader.kind == present}
+    is_other_variant = bool(reads) and all(other != present + key.removeprefix(kind) for _, other in reads)
+    return present not in rules.keeps or is_other_variant or any(of == name for of, _ in reads)
 
 
 # -- drops -------------------------------------------------------------------------------------------------------------
@@ -350,7 +519,7 @@ def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Ref
 
 def descendants(run: RunStatement, name: str, version: int) -> list[str]:
     """The versions that have read this one, and those that descend from it and from no later one."""
-    return _in_words({*lineage.readers_of(run, name, version), *run(_CHILDREN, (_path(name), version)).fetchall()})
+    return _in_words({*lineage.readers_of(run, name, version), *run(_CHILDREN, (_json_path(name), version)).fetchall()})
 
 
 def _about_descendants(run: RunStatement, command: c.DropFiles) -> Refused | None:
@@ -367,11 +536,36 @@ def _about_descendants(run: RunStatement, command: c.DropFiles) -> Refused | Non
     return Refused(409, f"{few(found)} came from {name}@{version}; {remedy}; {alone}", field="version")
 
 
-def _path(name: str) -> str:
-    """Of a name in the JSON of ancestors."""
+# -- lists of versions -------------------------------------------------------------------------------------------------
+
+
+def _publishing_series(run: RunStatement, version: VersionId, table: str) -> str:
+    """The key of the series that has published a version, according to this table, or ""."""
+    query = f"SELECT series FROM {table} WHERE name = ? AND version = ?"
+    return next((str(key) for (key,) in run(query, version).fetchall()), "")
+
+
+def _numbers_of(run: RunStatement, name: str, after: int = 0, last: int = series.NO_LIMIT) -> list[int]:
+    query = "SELECT version FROM files WHERE name = ? AND version > ? AND version <= ? ORDER BY version"
+    return [version for (version,) in run(query, (name, after, last)).fetchall()]
+
+
+def _grouped(pairs: Iterable[tuple[str, T]]) -> Mapping[str, list[T]]:
+    groups = defaultdict(list)
+    for key, value in pairs:
+        groups[key].append(value)
+    return dict(groups)
+
+
+def _by_name(versions: Iterable[VersionId]) -> Mapping[str, list[int]]:
+    return _grouped(sorted(versions))
+
+
+def _json_path(name: str) -> str:
+    """The path of a name in the JSON of ancestors."""
     return f'$."{name}"'
 
 
 def _in_words(versions: Iterable[VersionId]) -> list[str]:
     """Such as ``["best@4-6", "games@51-60+62"]``."""
-    return [f"{name}@{choices.ranges_text(choices.as_ranges(of))}" for name, of in by_name(versions).items()]
+    return [f"{name}@{choices.ranges_text(choices.as_ranges(of))}" for name, of in _by_name(versions).items()]

@@ -16,7 +16,7 @@ from coordination.leader.versions.live_files import LiveFiles
 from coordination.queue import pruning
 from coordination.queue.tables.files import FileTable
 from coordination.queue.versions import choosing, descent, following, gaps, keeping, making, series, serving
-from coordination.queue.versions.rolling_back import RollBack
+from coordination.queue.versions.rolling_back import RollBack, _Rewinding
 from coordination.queue.versions.tracking import Tracking
 from coordination.reads import keep_changes
 
@@ -146,7 +146,7 @@ BUGS = {
     "ignores_cuts": Bug(making, "_why_stale", ignores_cuts, "^roll-back undone"),
     "inherits_only_parents": Bug(descent, "of_versions", inherits_only_parents, "^descendant survives"),
     "ignores_from": Bug(descent, "of_jobs", lambda *_: [], "^descendant survives|^roll-back undone"),
-    "rewinds_no_reader": Bug(RollBack, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
+    "rewinds_no_reader": Bug(_Rewinding, "_new_positions", lambda _: (), "^skipped|^deleted.*@new"),
     "restores_too_much": Bug(descent.Cut, "takes", lambda *_: False, "^roll-back: ", seed=2),
     "restores_nothing": Bug(RollBack, "_restoration", lambda _: {}, "^roll-back: "),
     "empties_names": Bug(RollBack, "_emptied_names", lambda _: [], "^emptied"),
