@@ -299,14 +299,14 @@ WHEN NOT EXISTS (SELECT 1 FROM files WHERE name = old.name AND version = old.ver
     DELETE FROM version_facts WHERE name = old.name AND version = old.version;
     DELETE FROM version_holds WHERE name = old.name AND version = old.version;
 END;
--- One row (coordination/queue/versions/keep_rules).
+-- One row (coordination/queue/versions/keeping).
 CREATE TABLE IF NOT EXISTS keep_rules (
     n INTEGER PRIMARY KEY, in_force INTEGER NOT NULL, former_names TEXT NOT NULL, body TEXT NOT NULL
 );
 -- The `keep` with which a name was last uploaded, or with which its loop stores it.
 CREATE TABLE IF NOT EXISTS name_keeps (name TEXT PRIMARY KEY, keep INTEGER NOT NULL, is_upload INTEGER NOT NULL) WITHOUT ROWID;
 -- The newest version of each name that a `keep` has deleted, and what recurring jobs have missed
--- (coordination/queue/versions/gaps).
+-- (coordination/queue/versions/keeping).
 CREATE TABLE IF NOT EXISTS trimmed_names (
     name TEXT PRIMARY KEY, version INTEGER NOT NULL, at_ms INTEGER NOT NULL
 ) WITHOUT ROWID;

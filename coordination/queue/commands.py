@@ -769,7 +769,7 @@ class MarkVersion:
 
 @dataclass(frozen=True, slots=True)
 class SetKeepRules:
-    """Replaces the rules by which versions are deleted. `rules` is JSON (`versions.keep_rules`)."""
+    """Replaces the rules by which versions are deleted. `rules` is JSON (`versions.keeping`)."""
 
     at_ms: int
     rules: str

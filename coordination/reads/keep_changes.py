@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
-from coordination.queue.versions import gaps, keep_rules, keeping, series
+from coordination.queue.versions import keeping, series
 from coordination.queue.versions.choosing import shortened
-from coordination.queue.versions.keep_rules import KeepRules
+from coordination.queue.versions.keeping import KeepRules
 from coordination.wording import count, few
 
 _MADE_SINCE = (
@@ -75,7 +75,7 @@ def notices(run: RunStatement, old: KeepRules, new: KeepRules) -> list[str]:
 
 def made_since(run: RunStatement, kinds: Iterable[str], definition: int) -> Iterator[str]:
     """For a revert: what these kinds have published under later definitions, and the roll-back that takes it back."""
-    rules = keep_rules.stored(run) or keep_rules.NONE
+    rules = keeping.rules_in_force(run)
     keys = (key for kind in kinds for keys in keeping.series_of_kind(run, rules, kind).values() for key in keys)
     for name in keeping.names_of(run, keys):
         if later := [version for (version,) in run(_MADE_SINCE, (name, definition)).fetchall()]:
@@ -96,7 +96,7 @@ def _about_readers(run: RunStatement, old: KeepRules, new: KeepRules) -> Iterato
             if used is None and removed and reader.kind not in {earlier.kind for earlier in before}:
                 remedy = f"if it is {removed[0]} with a new name, give it aliases: [{removed[0]}]"
                 yield f"{reader.kind} will process every version of {name}; {remedy}"
-            elif used is not None and (missed := choices.ranges_text(gaps.deleted_after(run, name, used))):
+            elif used is not None and (missed := choices.ranges_text(keeping.deleted_after(run, name, used))):
                 yield f"{reader.key} has not used {name}@{shortened(missed)}, which `keep` has deleted"
 
 

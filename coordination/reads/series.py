@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.kinds import Kind
 from coordination.jobs.series import KEY_PREFIX, JobSeries
-from coordination.queue.versions import gaps, keep_rules, keeping, replacing
-from coordination.queue.versions.series import count_unused, last_used
+from coordination.queue.versions import keeping, replacing
+from coordination.queue.versions.series import count_unused, last_used, stored_former_names
 from coordination.reads import keep_changes
 
 _ROWS = (
@@ -59,7 +59,7 @@ class SeriesReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
         self.last_used = partial(last_used, run)
-        self.rules = partial(keep_rules.stored, run)
+        self.rules = partial(keeping.stored_rules, run)
         self.of_kind = partial(keeping.series_of_kind, run)
         self.surplus = partial(keeping.surplus, run)
         self.old_jobs = partial(keeping.old_jobs, run)
@@ -68,7 +68,7 @@ class SeriesReads:
         self.losses = partial(keep_changes.losses, run)
         self.notices = partial(keep_changes.notices, run)
         self.made_since = partial(keep_changes.made_since, run)
-        self.recent_gaps = partial(gaps.recent, run)
+        self.recent_gaps = partial(keeping.recently_missed, run)
         self.populated_jobs = partial(replacing.unfinished_jobs, run)
         self.may_replace = partial(replacing.may_replace, run)
 
@@ -78,7 +78,7 @@ class SeriesReads:
 
     def totals(self) -> Counter[tuple[str, str]]:
         """The queue's totals. Those of a renamed kind include its former names, so its `total` and its seeds go on."""
-        heirs = {name: kind for kind, names in keep_rules.former_names(self._run).items() for name in names}
+        heirs = {name: kind for kind, names in stored_former_names(self._run).items() for name in names}
         totals = Counter[tuple[str, str]]()
         for kind, what, jobs in self._run("SELECT kind, what, n FROM totals", ()):
             totals[heirs.get(kind, kind), what] += jobs
@@ -99,7 +99,7 @@ class SeriesReads:
 
     def triggered(self, kind: str) -> list[Triggered]:
         """Includes the jobs of its former names."""
-        names = (kind, *keep_rules.former_names(self._run).get(kind, ()))
+        names = (kind, *stored_former_names(self._run).get(kind, ()))
         return [Triggered(name, *row) for name in names for row in self._run(_TRIGGERED, (KEY_PREFIX + name, name))]
 
     def unfinished(self) -> dict[tuple[str, str], int]:

@@ -25,7 +25,7 @@ from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting.flows import Flow
 from coordination.leader.submitting.named_files import about_promotion
-from coordination.leader.versions.wanted_rules import larger_keep
+from coordination.leader.versions.trimming import larger_keep
 from coordination.queue.keys import new_key
 from coordination.queue.tables.definition import Applied
 from coordination.reads.reader import QueueReader

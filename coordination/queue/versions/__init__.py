@@ -5,11 +5,11 @@ anything still needs is never deleted. A job's result, its publication and the p
 entry. Nothing here is kept in a leader's memory.
 
 - `making` makes every version. Start there.
-- `keeping` has the holds, and finds what a `keep` deletes. It follows the queue's copy of the `keep_rules`.
+- `keeping` has the holds, deletes what is beyond a `keep`, and notices the readers that have missed versions.
 - `rolling_back` withdraws, restores and drops versions, by the ancestors that `descent` records.
 - `names` is what the state machine calls for those three.
 - `tracking` is what it calls when a job of a series, or one with late inputs, is created, claimed or finished.
-- `choosing` chooses inputs such as ``games@last2000``, and `gaps` notices what `keep` has deleted from them.
+- `choosing` chooses inputs such as ``games@last2000``.
 - `series` records the jobs and used versions of each series (`coordination.jobs.series`).
 - `following` moves the windows of a running job.
 - `serving` prepares each start of a service, and copies it for the time of its restart.

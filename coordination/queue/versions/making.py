@@ -58,7 +58,7 @@ from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import file_times, lineage, verdicts
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import MAX_VERSIONS, FileTable, Outputs, PutAnswer, Version
-from coordination.queue.versions import descent, keep_rules, keeping, series
+from coordination.queue.versions import descent, keeping, series
 
 _STORED_JOB = "SELECT seq, kind, spec FROM jobs WHERE id = ? AND state = 'completed'"
 _SAME_AS = "SELECT coalesce((SELECT same_as FROM version_facts WHERE name = ?1 AND version = ?2), ?2)"
@@ -177,7 +177,7 @@ def _replaces_old_version(run: RunStatement, offer: Offer) -> bool:
         return keeping.edge_of_name(run, offer.name, offer.keep - 1) > 0
     if offer.maker is None or (mark := place_of(offer.maker.spec)) is None:
         return False
-    keep = (keep_rules.stored(run) or keep_rules.NONE).keeps.get(offer.maker.kind)
+    keep = keeping.rules_in_force(run).keeps.get(offer.maker.kind)
     return keep is not None and keeping.edge_of_series(run, [mark["key"]], offer.name, keep - 1) > 0
 
 
@@ -522,5 +522,5 @@ def definition_of(job: StoredSpec) -> int | None:
 
 def later_definition(run: RunStatement, job: StoredSpec) -> int | None:
     """The value of ``started_under`` for a job that gets files now."""
-    in_force = keep_rules.definition_in_force(run)
+    in_force = keeping.definition_in_force(run)
     return in_force if job.get(RECURRING) and in_force != job.get(DEFINITION_VERSION, 0) else None

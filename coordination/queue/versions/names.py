@@ -15,7 +15,7 @@ from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables.files import FileTable, PutAnswer
-from coordination.queue.versions import descent, keep_rules, keeping, making, rolling_back
+from coordination.queue.versions import descent, keeping, making, rolling_back
 from coordination.queue.versions.keeping import Trimmed
 
 MOST_TAGS = 100  # of one version
@@ -81,7 +81,7 @@ class Names:
 
     def set_rules(self, command: c.SetKeepRules) -> None:
         self.upgrade()
-        keep_rules.store(self._run, command.rules)
+        keeping.store_rules(self._run, command.rules)
 
     def trim(self, command: c.Trim | c.TrimSeries, delete_jobs: Callable[[list[int]], None]) -> Trimmed:
         if isinstance(command, c.Trim):

@@ -44,11 +44,10 @@ from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables import lineage
 from coordination.queue.tables.files import FileTable, Version
-from coordination.queue.versions import descent, gaps, keep_rules, series, serving
+from coordination.queue.versions import descent, keeping, series, serving
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.descent import Cut
-from coordination.queue.versions.keep_rules import KeepRules
-from coordination.queue.versions.keeping import PIN
+from coordination.queue.versions.keeping import PIN, KeepRules
 from coordination.responses import says
 from coordination.wording import few
 
@@ -149,7 +148,7 @@ class RollBack:
 
     def __init__(self, run: RunStatement, command: c.RollBack) -> None:
         self._run, self._command, self._files = run, command, FileTable(run)
-        self._rules = keep_rules.stored(run) or keep_rules.NONE
+        self._rules = keeping.rules_in_force(run)
         name, version = command.name, command.version
         self._check_target()
 
@@ -446,7 +445,7 @@ class _Rewinding:
             position, before = max(after, default=0), max(rows.values(), default=0)
             passed = self._passed(name, [key for _, key in rows], before, position)
             if position != before or passed:
-                missing = sorted([*choices.as_ranges(passed), *gaps.deleted_after(self._run, name, position)])
+                missing = sorted([*choices.as_ranges(passed), *keeping.deleted_after(self._run, name, position)])
                 text = shortened(choices.ranges_text(missing))
                 yield {"series": series_key, "name": name, "used": position, "missing": text}
 
@@ -484,7 +483,7 @@ class _Rewinding:
 
 def _is_reader_or_absent(rules: KeepRules, kind: str, name: str, key: str) -> bool:
     """A series that has left the definition counts too, because an operator may remove a trainer during a roll-back."""
-    present = keep_rules.all_names(rules.former_names, kind)[0]
+    present = series.names_of_kind(rules.former_names, kind)[0]
     reads = {(of, reader.key) for of, readers in rules.readers.items() for reader in readers if reader.kind == present}
     is_other_variant = bool(reads) and all(other != present + key.removeprefix(kind) for _, other in reads)
     return present not in rules.keeps or is_other_variant or any(of == name for of, _ in reads)
@@ -508,7 +507,7 @@ def drop(run: RunStatement, files: FileTable, command: c.DropFiles) -> int | Ref
         if is_live and not (command.alone or is_oldest_of_several) and (refused := _about_descendants(run, command)):
             return refused
         empties = newest > 0 and version in (0, newest) and not has_earlier
-        if empties and not command.may_empty and name in (keep_rules.stored(run) or keep_rules.NONE).continued:
+        if empties and not command.may_empty and name in keeping.rules_in_force(run).continued:
             return Refused(409, f"that would empty {name}, from which a trainer continues; {ALLOW_EMPTY}", field="name")
     dropped = files.drop(command)
     if command.by_hand and not isinstance(dropped, Refused) and version == newest > 0 and not command.alone:

@@ -7,15 +7,14 @@ is given twice, so no version is skipped or used twice.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from coordination.jobs.records import Input
 from coordination.jobs.series import JobSeries, SeriesMark, series_of
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
-from coordination.queue.versions import keep_rules
-from coordination.queue.versions.keep_rules import FormerNames
 
+FormerNames = Mapping[str, Sequence[str]]  # by kind: the kinds whose state it has taken over
 NO_LIMIT = 1 << 62
 # The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
 COMPLETED = "completed"
@@ -50,7 +49,7 @@ def note_completed(run: RunStatement, kind: str, mark: SeriesMark, *, was_stale:
 def position(run: RunStatement, series: JobSeries, name: str, former_names: FormerNames | None = None) -> int | None:
     """The last version of a name that a series has used, or one that it continues. None if it has never used any.
     `former_names` are by default the stored ones."""
-    former_names = keep_rules.former_names(run) if former_names is None else former_names
+    former_names = stored_former_names(run) if former_names is None else former_names
     return max(positions(run, series, name, former_names).values(), default=None)
 
 
@@ -58,7 +57,7 @@ def positions(run: RunStatement, series: JobSeries, name: str, former_names: For
     """The rows of ``used_versions`` that count for a series, by their kind and key."""
     return {
         (kind, key): int(version)
-        for kind in keep_rules.all_names(former_names, series.kind)
+        for kind in names_of_kind(former_names, series.kind)
         for key, params, version in run(_USED, (kind, name, series._replace(kind=kind).key, series.axes)).fetchall()
         if series.continues(json.loads(params))
     }
@@ -102,3 +101,15 @@ def is_superseded(run: RunStatement, kind: str, mark: SeriesMark) -> bool:
     """Whether the series has moved since this job's inputs were chosen: another job has used its trigger, as happens
     before an old job is retried, or a roll-back has rewound it."""
     return any(last_used(run, series_of(kind, mark), name) != used for name, (used, _) in mark.get("uses", {}).items())
+
+
+def stored_former_names(run: RunStatement) -> FormerNames:
+    """The leader stores them with the rules of `keeping`."""
+    return next((json.loads(text) for (text,) in run("SELECT former_names FROM keep_rules", ()).fetchall()), {})
+
+
+def names_of_kind(former_names: FormerNames, kind: str) -> Sequence[str]:
+    """The present name of a kind, and its former ones. A job from before a renaming asks with one of those."""
+    if kind in former_names:
+        return (kind, *former_names[kind])
+    return next(((present, *former) for present, former in former_names.items() if kind in former), (kind,))

@@ -27,7 +27,7 @@ from coordination.queue import specs
 from coordination.queue.commands import NewJob, StartStandIn
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
-from coordination.queue.versions import choosing, descent, keep_rules
+from coordination.queue.versions import choosing, descent, series
 from coordination.queue.versions.choosing import late_inputs
 from coordination.queue.versions.following import followed_inputs
 
@@ -91,7 +91,7 @@ def new_seed(run: RunStatement, kind: str, instance: StoredSpec) -> dict[str, An
     if (param := instance[MARK].get("seed")) is None:
         return {}
     run("INSERT INTO totals VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET n = n + 1", (kind, STARTS))
-    names = json.dumps(keep_rules.all_names(keep_rules.former_names(run), kind))
+    names = json.dumps(series.names_of_kind(series.stored_former_names(run), kind))
     ((seed,),) = run(_SEEDS_USED, (names, STARTS)).fetchall()
     template: Mapping[str, Any] = instance[TEMPLATE]
     filled = with_texts(template, lambda text: fill(text, {param: str(seed)}))

@@ -17,7 +17,7 @@ from coordination.queue import origins, specs
 from coordination.queue.commands import AttemptDone, NewJob
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import choosing, descent, gaps, making, series, serving
+from coordination.queue.versions import choosing, descent, keeping, making, series, serving
 from coordination.queue.versions.choosing import Chosen, Gone, Window
 from coordination.queue.versions.series import COMPLETED, UNSUCCESSFUL
 
@@ -112,13 +112,13 @@ class Tracking:
             descent.note_job(self._run, seq, spec | {"inputs": changes["inputs"]})
             for choice in chosen.values():
                 if "missed" in choice.input and spec.get(RECURRING):
-                    gaps.note(self._run, kind, choice.input, now_ms)
+                    keeping.note_missed(self._run, kind, choice.input, now_ms)
         return {path: choice.window for path, choice in chosen.items() if choice.window is not None}
 
     def _described(self, choice: Chosen, spec: StoredSpec, now_ms: int, used: int | None) -> Chosen:
         """Adds what a first choice has passed over: deleted versions, and those after the one that has its tag."""
         given: Input = choice.input
-        if missed := gaps.missed_by(self._run, given, now_ms, used):
+        if missed := keeping.missed_by(self._run, given, now_ms, used):
             given = given | {"missed": missed}
         if choices.is_tag(given["choice"]) and given["name"] == spec.get("publish"):
             given = given | {"newest": choosing.select(self._run, given["name"], choices.LATEST, now_ms)[0]}
@@ -127,7 +127,7 @@ class Tracking:
     def with_warnings(self, seq: int, item: AttemptDone) -> AttemptDone:
         """For the successful attempt of a job in `unfinished`."""
         if b'"missed":' in (stored := self._spec(seq)):
-            for warning in gaps.warnings(specs.parsed(stored).get("inputs", {}).values()):
+            for warning in keeping.warnings_about_missed(specs.parsed(stored).get("inputs", {}).values()):
                 item = making.warned(item, warning)
         return item
 

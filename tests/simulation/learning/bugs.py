@@ -11,11 +11,11 @@ from unittest.mock import patch
 from coordination.jobs.values import publish_if
 from coordination.leader.auto_submit.service_updates import ServiceUpdates
 from coordination.leader.definitions.applying import DefinitionApplier
-from coordination.leader.versions import trimming, wanted_rules
+from coordination.leader.versions import trimming
 from coordination.leader.versions.live_files import LiveFiles
 from coordination.queue import pruning
 from coordination.queue.tables.files import FileTable
-from coordination.queue.versions import choosing, descent, following, gaps, keeping, making, series, serving
+from coordination.queue.versions import choosing, descent, following, keeping, making, series, serving
 from coordination.queue.versions.rolling_back import RollBack, _Rewinding
 from coordination.queue.versions.tracking import Tracking
 from coordination.reads import keep_changes
@@ -73,7 +73,7 @@ def inherits_only_parents(run, name, ranges, real=descent.of_versions):
     return found._replace(highest={of: last for of, last in found.highest.items() if of == name})
 
 
-def forgets_definitions(*args, real=wanted_rules.of_definition):
+def forgets_definitions(*args, real=trimming._rules_of_definition):
     return real(*args)._replace(definitions=())
 
 
@@ -131,14 +131,14 @@ BUGS = {
     "repeats_a_used_version": Bug(choosing, "select", repeats_a_used_version, "^used twice"),
     "chooses_again": Bug(choosing, "choose", chooses_again, "^inputs"),
     "uses_trigger_when_stale": Bug(series, "note_completed", uses_trigger_when_stale, "^skipped|^deleted.*@new"),
-    "deletes_unread_batches": Bug(wanted_rules, "_readers_of_new", lambda _: {}, "^deleted: .* has not read it"),
-    "reports_no_gap": Bug(gaps, "deleted_after", lambda *_: [], "^missed in silence"),
+    "deletes_unread_batches": Bug(trimming, "_readers_of_new", lambda _: {}, "^deleted: .* has not read it"),
+    "reports_no_gap": Bug(keeping, "deleted_after", lambda *_: [], "^missed in silence"),
     # Retention:
     "protects_no_reader": Bug(choosing, "_NOTE", "SELECT ?, ?, ?, ?, ?", "^deleted: .* reads it"),
     "ignores_marks": Bug(keeping, "_IS_MARKED", "0", "^deleted: .* tagged or pinned"),
     "ignores_pinned_jobs": Bug(keeping, "_JOB_IS_PINNED", "0", "^deleted: .* its job is pinned"),
-    "ignores_named_versions": Bug(wanted_rules, "_with_numbers", lambda rules, _: rules, "^deleted: .* names it"),
-    "forgets_definitions": Bug(wanted_rules, "of_definition", forgets_definitions, "^deleted: .* a revert"),
+    "ignores_named_versions": Bug(trimming, "_with_numbers", lambda rules, _: rules, "^deleted: .* names it"),
+    "forgets_definitions": Bug(trimming, "_rules_of_definition", forgets_definitions, "^deleted: .* a revert"),
     "revert_lowers_keep": Bug(DefinitionApplier, "_with_present_keeps", reverts_keep, "^deleted: .* within `keep`"),
     "needs_no_permission": Bug(keep_changes, "losses", sees_no_losses, "^deleted: .* not allowed"),
     # Roll-backs:

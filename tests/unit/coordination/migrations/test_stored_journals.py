@@ -10,7 +10,7 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
-from coordination.queue.versions import keep_rules
+from coordination.queue.versions import keeping
 from coordination.reads.streaks import StreakReads
 from tests.support.queues import open_queue
 from tests.support.stored_releases import COMMITS, unpack
@@ -34,7 +34,7 @@ def test_stored_queue_keeps_its_versions_when_it_changes_to_the_present_rules(co
     unpack(commit, tmp_path)
     with closing(QueueState(str(tmp_path / "data/n1/state.db"))) as stored:
         before = dump(stored)
-        switch = c.SetKeepRules(stored.now_ms, keep_rules.NONE.text)
+        switch = c.SetKeepRules(stored.now_ms, keeping.NO_RULES.text)
         stored.apply_batch([(stored.applied_index + 1, stored.applied_term, c.encode(switch))])
         after = dump(stored)
     assert [after[table] for table in ("files", "lineage", "jobs")] == [
