@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from coordination.queue import commands as c
 from coordination.queue.rows import RunStatement
-from coordination.queue.tables import attempt_snapshots, snapshots
+from coordination.queue.tables import snapshots
 from coordination.queue.tables.files import KEPT, Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot, SnapshotTable
 
@@ -61,8 +61,8 @@ def add_unranked_snapshot(run: RunStatement, seq: int, item: c.JobSnapshot, comm
     if command.by_attempt:
         ended = [snapshot for snapshot in newest if snapshot.attempt != attempt]
         for snapshot in (*ended, Recorded(attempt, at_ms, new)):
-            attempt_snapshots.note(run, seq, snapshot.attempt, snapshot.at_ms, snapshot.as_json())
-        displaced |= attempt_snapshots.trim(run, seq)
+            snapshots.note_last_of_attempt(run, seq, snapshot.attempt, snapshot.at_ms, snapshot.as_json())
+        displaced |= snapshots.trim_attempts(run, seq)
     return displaced
 
 

@@ -224,7 +224,7 @@ class Ruling(NamedTuple):
     clears: bool = False  # nor the workers of its earlier failures
     lost: str = ""  # a node that ranks last for the job
     ending: str = ""  # why the job is not tried again, for its error if it fails
-    switches_snapshot: bool = False  # see `ranked_snapshots.switch`. Unless `is_last` is set, no exit code is final
+    switches_snapshot: bool = False  # see `snapshots.switch_for_retry`. Without `is_last`, no exit code is final
     keeps_count: bool = False  # with `renews`: its count of failures stays as it is
 
 
@@ -352,7 +352,7 @@ class Finish:
 class KeepSnapshots:
     """Records snapshots. Each is ignored if its job has completed or another attempt has been claimed; until then an
     attempt that was given up still has the newest files. With `by_attempt`, the last snapshot of an attempt outlasts
-    those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up.
+    those of later attempts (`tables.snapshots`). The result lists the trees that the jobs have given up.
 
     With `ranks`, `snapshot_ranking` decides which are kept. Otherwise they are the two newest. Without `knows_flaws`,
     a flawed snapshot ranks as a doubtful one that is overdue. An older snapshot stays at the end of its job's ranking

@@ -150,7 +150,7 @@ CREATE TABLE snapshot_trees (
 ) WITHOUT ROWID;
 CREATE INDEX snapshot_trees_by_root ON snapshot_trees (root);
 
--- The last snapshot of some attempts of each job (coordination/queue/tables/attempt_snapshots). `body` is JSON, or NULL if the
+-- The last snapshot of some attempts of each job (coordination/queue/tables/snapshots). `body` is JSON, or NULL if the
 -- snapshot was `dropped` for that reason.
 CREATE TABLE attempt_snapshots (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, started_ms INTEGER NOT NULL, at_ms INTEGER NOT NULL, body TEXT,

@@ -103,7 +103,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; if absent, all of them
     uncounted: list[int]  # this and `checkpointed`: see `retry`
     checkpointed: Checkpointed
-    passed_over: PassedOver  # this and `fallback`: see `tables.ranked_snapshots`
+    passed_over: PassedOver  # this and `fallback`: see `tables.snapshots`
     fallback: Fallback
     restarted_at: int  # this and `waited_until`: see `components`
     waited_until: int

@@ -59,7 +59,7 @@ from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.pruning import Pruning
 from coordination.queue.rows import rows_as
 from coordination.queue.tables import access as access_table
-from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, ranked_snapshots, url_pins
+from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, url_pins
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables import metrics as metric_table
@@ -70,7 +70,7 @@ from coordination.queue.tables.changed_roots import ChangedRoots
 from coordination.queue.tables.files import FileTable, PutAnswer
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
-from coordination.queue.tables.snapshots import SnapshotTable
+from coordination.queue.tables.snapshots import SnapshotTable, record_snapshot, switch_for_retry
 from coordination.queue.tables.streaks import Ended, Streaks
 from coordination.queue.versions import following, keeping, making, replacing, serving
 from coordination.queue.versions.choosing import Gone, Window
@@ -1092,7 +1092,7 @@ class QueueState:
 
     def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
         given_up = set[str]()
-        add = ranked_snapshots.add if command.ranks else journal_entries.add_unranked_snapshot
+        add = record_snapshot if command.ranks else journal_entries.add_unranked_snapshot
         for item in command.items:
             row = self._row(item.id)
             if row is None or row.attempt != item.attempt or row.state == S.COMPLETED:
@@ -1349,7 +1349,7 @@ class QueueState:
         endings, decided = [], {"rule": details["rule"]} if details is not None and "rule" in details else {}
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if ruling.switches_snapshot:
-            ranked_snapshots.switch(self._run, row.seq, row.attempt)
+            switch_for_retry(self._run, row.seq, row.attempt)
         waives_code = ruling.renews or (ruling.switches_snapshot and not ruling.is_last)
         if cause == "exit" and not waives_code and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
@@ -1671,11 +1671,12 @@ class QueueState:
         if asked is not None:
             row = self._reshape(row, asked, asked=None, failed_on=None)
         self._files.forget_lost(row.seq, command.lost)
+        self._snapshots.forget_lost(row.seq, command.lost)
         deleted_files.reset(self._run, self._arrays, row.seq)
         if not command.rerun:
             image_pins.release(self._run, row.seq, row.id)
         if row.state == S.COMPLETED:  # it starts from the beginning
-            self._files.forget_snapshots(row.seq)
+            self._snapshots.forget_completed(row.seq)
             rung_table.forget_stop(self._run, row.seq)
             self._run(self._q["leave_checkpoint"], (None, row.seq))
         self._run(self._q["restart_job"], (state.value, blockers, causes.BY_HAND, row.moves + 1, row.seq))

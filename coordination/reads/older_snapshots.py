@@ -1,4 +1,4 @@
-"""The warnings about attempts that did not get the newest snapshot (`coordination.queue.tables.ranked_snapshots`).
+"""The warnings about attempts that did not get the newest snapshot (`coordination.queue.tables.snapshots`).
 
 They stay in the job's record, because its final files may descend from the older snapshot.
 """

@@ -10,8 +10,8 @@ from coordination.jobs.spelling import FLAGS, Spelling, spelling_of
 from coordination.queue import specs
 from coordination.queue.commands import ResumeCheck
 from coordination.queue.rows import RunStatement
-from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables import resume_checks as resume_check_table
+from coordination.queue.tables.snapshots import best_kept_attempt
 
 MOST_CHARS = 300  # of each text in a `ResumeCheck`
 _OPTION = re.compile(r"--[\w-]+ |resume=")  # of a known trainer, before the path in `ResumeCheck.checkpoint`
@@ -23,7 +23,7 @@ def of_job(run: RunStatement, seq: int) -> list[JobWarning]:
     if not checks:
         return []
     first, *later = checks
-    first = first._replace(restored_from=attempt_snapshots.best_kept(run, seq, first.restored_from))
+    first = first._replace(restored_from=best_kept_attempt(run, seq, first.restored_from))
     (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
     return [NOT_RESUMED(text([first, *later], spelling_of(specs.parsed(spec))), attempt=first.attempt)]
 

@@ -1248,7 +1248,7 @@ FAULTS: dict[str, Fault] = {
     "invalid warnings of an untrusted node reach the journal": Fault(
         "ce4bc883",
         "coordination/reads/retry_facts.py",
-        "_checked(done.details) or _plain_details(done)",
+        "_checked_details(done.details) or _plain_details(done)",
         "done.details or _plain_details(done)",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_result_with_invalid_details_is_recorded_from_its_text",
     ),

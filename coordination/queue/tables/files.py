@@ -16,7 +16,7 @@ from typing_extensions import TypedDict
 from coordination.errors import Refused, not_owner
 from coordination.jobs.values.file_times import valid as valid_times
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots, file_times
+from coordination.queue.tables import file_times
 from coordination.responses import says
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
@@ -220,19 +220,10 @@ class FileTable:
                     file_times.put_for_outputs(self._run, seq, -item.attempt, rank, project["times"])
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
-        """Drops the references of job number `seq` to these trees. A snapshot is dropped as a whole."""
+        """Drops the references of job number `seq` to these trees, except those of its snapshots."""
         for root in roots:
             for table in ("outputs", "saved_files", "stored_logs"):
                 self._run(f"DELETE FROM {table} WHERE seq = ? AND root = ?", (seq, root))  # noqa: S608 - a constant
-            for (n,) in self._run("SELECT n FROM snapshot_trees WHERE seq = ? AND root = ?", (seq, root)).fetchall():
-                for table in ("snapshots", "snapshot_trees"):
-                    self._run(f"DELETE FROM {table} WHERE seq = ? AND n = ?", (seq, n))  # noqa: S608 - a constant
-            attempt_snapshots.forget_lost(self._run, seq, root)
-
-    def forget_snapshots(self, seq: int) -> None:
-        attempt_snapshots.forget_completed(self._run, seq)
-        for table in ("saved_files", "snapshots", "snapshot_trees"):
-            self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
 
     def saved_by(self, seq: int) -> tuple[Saved, ...]:
         """The checkpoints of job number `seq`, the newest first."""

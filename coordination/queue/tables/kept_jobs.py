@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from coordination.jobs.records import RetentionFields
 from coordination.jobs.states import FINISHED
 from coordination.queue.dependencies import HELD
-from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.snapshots import EARLIER_TREES
 
 PIN, UNPIN, FETCHED = "pin", "unpin", "fetched"
 

@@ -1,4 +1,20 @@
-"""The snapshots of jobs, as the queue records them: only the roots of their trees, whose bytes are on the nodes.
+"""Records the snapshots of jobs, and chooses those from which the next attempt is restored.
+
+The invariant: a job's rows are numbered in the order of their ranking, so the highest `n` is the best snapshot to
+resume from. That is not always the newest one, because a snapshot that was taken in the middle of a save must not
+replace a sound one. The rules of the ranking are pure, and are in `snapshot_ranking`. The queue stores only the roots
+of a snapshot's trees, whose bytes are on the nodes.
+
+A snapshot passes through this module in this order:
+
+1. A worker describes its files as a `Snapshot`, and the leader journals that in a `commands.KeepSnapshots`.
+2. `record_snapshot` inserts it, unless it is a repetition. It ranks the job's snapshots again, and deletes those that
+   are no longer needed. If the new one does not rank first, the job's spec notes that, for
+   `coordination.reads.older_snapshots`.
+3. If it ranks first, it also becomes the *last snapshot of its attempt*, which stays fetchable after later attempts
+   have replaced it.
+4. When the job is claimed again, `SnapshotTable.to_restore` gives the worker the ranking.
+5. If that attempt fails before it has saved, the leader may rule that `switch_for_retry` puts another snapshot first.
 
 docs/internals/snapshots.md describes the trees and how long each is kept.
 """
@@ -6,14 +22,16 @@ docs/internals/snapshots.md describes the trees and how long each is kept.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
 
-from coordination.jobs.records import FileTree, JobSnapshot
+from coordination.jobs.records import DroppedSnapshot, FileTree, JobSnapshot
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots, snapshot_ranking
+from coordination.queue import specs
+from coordination.queue.rows import RunStatement
+from coordination.queue.tables import snapshot_ranking
 from coordination.queue.tables.files import MAX_SAVED_NAME, Outputs
 from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
 
@@ -28,6 +46,9 @@ _OPTIONAL = {*_ABOUT_FLAWS, *_ABOUT_PROGRESS, "is_only_model"}
 # `Ranked.set_aside` of the snapshot that has the row `s`, in either table. NULL if that snapshot was never ranked.
 SET_ASIDE = "(SELECT CAST(body AS TEXT) ->> '$.marks[0]' FROM snapshots m WHERE m.seq = s.seq AND m.n = s.n LIMIT 1)"
 _UP_TO = "seq = ? AND n <= ? AND n NOT IN (SELECT value FROM json_each(?))"
+
+
+# -- one snapshot ------------------------------------------------------------------------------------------------------
 
 
 class Snapshot(NamedTuple):
@@ -143,7 +164,7 @@ class Recorded(NamedTuple):
     at_ms: int
     members: dict[int, Snapshot]
     n: int = 0
-    marks: object = None  # see `marks_of`
+    marks: object = None  # see `_marks_of`
 
     @property
     def ranked(self) -> Ranked:
@@ -242,23 +263,76 @@ class Recorded(NamedTuple):
         return shown
 
 
-def marks_of(ranked: Ranked) -> list[str | int]:
+def _marks_of(ranked: Ranked) -> list[str | int]:
     """What the ranking has found out about a snapshot. The queue adds this to the stored body."""
     flaw = [ranked.is_unproven, ranked.inherits_flaw] if ranked.is_flawed else []
     return [ranked.set_aside, *ranked.save, ranked.has_state, ranked.inherits_doubt, *flaw]
 
 
-def indispensable(snapshots: Sequence[Recorded]) -> set[int]:
-    """The numbers of the complete snapshots that no flawed one can stand in for: the newest, and the best."""
-    complete = [snapshot for snapshot in snapshots if not snapshot.ranked.is_flawed]
-    if not complete or len(complete) == len(snapshots):
+def _shown(tree: Outputs | None) -> FileTree | None:
+    return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
+
+
+# -- recording and ranking ---------------------------------------------------------------------------------------------
+
+
+def record_snapshot(run: RunStatement, seq: int, item: c.JobSnapshot, command: c.KeepSnapshots) -> set[str]:
+    """Records a snapshot, unless it is a repetition. Returns the trees of the snapshots that it displaces."""
+    members = {rank: Snapshot.unpacked(body) for rank, body in enumerate(item.members) if body is not None}
+    new = Recorded(item.attempt, item.taken_ms, members)
+    before, spec = recorded(run, seq), _spec(run, seq)
+    if not members or _is_repeated(new, before):
         return set()
-    return {complete[0].n, max(complete, key=attrgetter("attempt", "at_ms")).n}
+    if "fallback" in spec and spec["fallback"]["switched_after"] == new.attempt and not new.adds_work:
+        return set()  # the other members of a gang exit after its failure, and still have the files that caused it
+    new = new._replace(n=SnapshotTable(run).insert(seq, item))
+    ranking = [snapshot.ranked for snapshot in before]
+    if new.resumes and before and not before[0].resumes:
+        ranking[0] = ranking[0]._replace(has_state=False)  # it would not be restored
+    ranking = snapshot_ranking.with_new(ranking, new.ranked_with_flaws if command.knows_flaws else new.ranked)
+    ranking += _also_kept(before, ranking, command.also_keeps)
+    displaced = _store_ranking(run, seq, ranking)
+    if before and not before[0].marks:  # it has never been ranked
+        note_last_of_attempt(run, seq, before[0].attempt, before[0].at_ms, before[0].as_json())
+    first = snapshot_ranking.first_of(ranking)
+    if first is not None and first.n == new.n:
+        note_last_of_attempt(run, seq, new.attempt, new.at_ms, new.as_json())
+        run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
+        if "passed_over" in spec and spec["passed_over"]["attempt"] == new.attempt:
+            _note_in_spec(run, seq, passed_over=None)
+    elif new.resumes or new.was_stopped:
+        _note_in_spec(
+            run, seq, passed_over=specs.PassedOver(attempt=new.attempt, doubt=new.doubt, to_upload=first is None)
+        )
+    return displaced | trim_attempts(run, seq)
 
 
-def restorable(snapshots: Sequence[Recorded]) -> list[Recorded]:
-    """Those that the ranking has not set aside."""
-    return [snapshot for snapshot in snapshots if not snapshot.ranked.set_aside]
+def switch_for_retry(run: RunStatement, seq: int, attempt: int) -> None:
+    """Gives the next attempt another snapshot, because this one has failed before it saved."""
+    ranking = snapshot_ranking.switched([snapshot.ranked for snapshot in recorded(run, seq)])
+    if ranking is None:
+        return
+    _store_ranking(run, seq, ranking)
+    if snapshot_ranking.is_falling_back(ranking):
+        to_upload = snapshot_ranking.first_of(ranking) is None
+        _note_in_spec(run, seq, fallback=specs.Fallback(attempt=attempt, switched_after=attempt, to_upload=to_upload))
+    elif note := _spec(run, seq).get("fallback"):
+        _note_in_spec(run, seq, fallback=note | {"switched_after": attempt})
+
+
+def _also_kept(before: Sequence[Recorded], ranking: Sequence[Ranked], roots: Sequence[str]) -> list[Ranked]:
+    """The snapshots with these trees that the ranking would drop. A job that starts from its upload needs none."""
+    if not roots or snapshot_ranking.first_of(ranking) is None:
+        return []
+    best_by_root = {snapshot.roots[0]: snapshot for snapshot in reversed(restorable(before))}
+    wanted = {best_by_root[root].n for root in roots if root in best_by_root} - {kept.n for kept in ranking}
+    return [snapshot.ranked for snapshot in before if snapshot.n in wanted]
+
+
+def _is_repeated(new: Recorded, before: Sequence[Recorded]) -> bool:
+    latest = [*before[:1], *(snapshot for snapshot in before if snapshot.ranked.set_aside == DOUBTED)]
+    members = compared(new.members)
+    return any(snapshot.attempt == new.attempt and compared(snapshot.members) == members for snapshot in latest)
 
 
 def compared(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:
@@ -267,35 +341,43 @@ def compared(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:
     return {rank: member._replace(**_ABOUT_FLAWS, **_ABOUT_PROGRESS) for rank, member in members.items()}
 
 
-def _shown(tree: Outputs | None) -> FileTree | None:
-    return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
+def _store_ranking(run: RunStatement, seq: int, ranking: Sequence[Ranked]) -> set[str]:
+    """Returns the trees of the dropped snapshots. One that moves up gets a new number, because a request to drop a
+    spare snapshot by its number may be on its way."""
+    rows = run("SELECT n, rank, body FROM snapshots WHERE seq = ? ORDER BY n, rank", (seq,)).fetchall()
+    kept = {ranked.n: ranked for ranked in ranking}
+    dropped = set[str]()
+    for n, rank, body in rows:
+        if n in kept:
+            marked = json.dumps(json.loads(body) | {"marks": _marks_of(kept[n])}, separators=(",", ":")).encode()
+            run("UPDATE snapshots SET body = ? WHERE seq = ? AND n = ? AND rank = ?", (marked, seq, n, rank))
+        else:
+            run("DELETE FROM snapshots WHERE seq = ? AND n = ? AND rank = ?", (seq, n, rank))
+            trees = run("DELETE FROM snapshot_trees WHERE seq = ? AND n = ? RETURNING root", (seq, n))
+            dropped.update(root for (root,) in trees)
+    below = 0
+    for ranked in reversed(ranking):
+        n = ranked.n if ranked.n > below else max(below, *kept) + 1
+        if n != ranked.n:
+            run("UPDATE snapshots SET n = ? WHERE seq = ? AND n = ?", (n, seq, ranked.n))
+            run("UPDATE snapshot_trees SET n = ? WHERE seq = ? AND n = ?", (n, seq, ranked.n))
+        below = n
+    return dropped
 
 
-class _Row(NamedTuple):
-    n: int
-    attempt: int
-    at_ms: int
-    rank: int
-    body: bytes
+def _spec(run: RunStatement, seq: int) -> specs.StoredSpec:
+    return specs.parsed(run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()[0])
 
 
-def recorded(run: Callable[..., Any], seq: int) -> list[Recorded]:
-    """The snapshots of job number `seq`, in the order of their ranking. `run` executes a statement."""
-    query = "SELECT n, attempt, at_ms, rank, body FROM snapshots WHERE seq = ? ORDER BY n DESC, rank"
-    rows = (_Row(*row) for row in run(query, (seq,)))
-    return [_of_rows(list(members)) for _, members in groupby(rows, attrgetter("n"))]
-
-
-def _of_rows(rows: list[_Row]) -> Recorded:
-    first, members = rows[0], {row.rank: Snapshot.unpacked(row.body) for row in rows}
-    stored = json.loads(first.body)
-    return Recorded(first.attempt, first.at_ms, members, first.n, stored.get("marks"))
+def _note_in_spec(run: RunStatement, seq: int, **changes: object) -> None:
+    (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
 
 
 class SnapshotTable:
-    """The tables ``snapshots`` and ``snapshot_trees`` on the state machine's connection."""
+    """Inserts, drops and hands out the snapshots of jobs, on the state machine's connection."""
 
-    def __init__(self, run: Callable[..., Any]) -> None:
+    def __init__(self, run: RunStatement) -> None:
         self._run = run
 
     def insert(self, seq: int, item: c.JobSnapshot) -> int:
@@ -321,7 +403,7 @@ class SnapshotTable:
         for id, attempt, n in command.items:
             for seq, newest in self._run(query, (id,)).fetchall():
                 if attempt:
-                    dropped |= attempt_snapshots.drop(self._run, seq, attempt, command.reason)
+                    dropped |= drop_last_of_attempt(self._run, seq, attempt, command.reason)
                 elif n < newest:
                     dropped |= self.drop_up_to(seq, n, indispensable(recorded(self._run, seq)))
         return sorted(dropped)
@@ -331,6 +413,26 @@ class SnapshotTable:
         self._run(f"DELETE FROM snapshots WHERE {_UP_TO}", chosen)  # noqa: S608 - a constant
         rows = self._run(f"DELETE FROM snapshot_trees WHERE {_UP_TO} RETURNING root", chosen)  # noqa: S608
         return {root for (root,) in rows}
+
+    def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
+        """Drops each snapshot of job number `seq` that has one of these trees, as a whole."""
+        run = self._run
+        for root in roots:
+            for (n,) in run("SELECT n FROM snapshot_trees WHERE seq = ? AND root = ?", (seq, root)).fetchall():
+                for table in ("snapshots", "snapshot_trees"):
+                    run(f"DELETE FROM {table} WHERE seq = ? AND n = ?", (seq, n))  # noqa: S608 - a constant
+            attempts = run("SELECT attempt FROM attempt_trees WHERE seq = ? AND root = ?", (seq, root)).fetchall()
+            for (attempt,) in attempts:
+                drop_last_of_attempt(run, seq, attempt, LOST)
+
+    def forget_completed(self, seq: int) -> None:
+        """For a completed job that runs again, and so starts from the beginning. The snapshot of the attempt that
+        completed it has not been kept."""
+        last_attempt = "(SELECT attempt FROM jobs WHERE seq = ?1)"
+        for table in ("attempt_snapshots", "attempt_trees"):
+            self._run(f"DELETE FROM {table} WHERE seq = ?1 AND attempt = {last_attempt}", (seq,))  # noqa: S608
+        for table in ("saved_files", "snapshots", "snapshot_trees"):
+            self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
 
     def to_restore(self, seq: int, *, has_checkpoint: bool) -> tuple[Recorded, ...]:
         """The snapshots for the next attempt, the best first. `has_checkpoint`: it gets a ``checkpoint.json``.
@@ -343,3 +445,130 @@ class SnapshotTable:
         doubted = (snapshot for snapshot in snapshots if snapshot.ranked.set_aside == DOUBTED)
         newest = next((snapshot for snapshot in doubted if snapshot.attempt >= first.attempt), first)
         return tuple(snapshots) if has_checkpoint or first.was_stopped or newest.was_stopped or first.resumes else ()
+
+
+# -- reading a job's snapshots -----------------------------------------------------------------------------------------
+
+
+class _Row(NamedTuple):
+    n: int
+    attempt: int
+    at_ms: int
+    rank: int
+    body: bytes
+
+
+def recorded(run: RunStatement, seq: int) -> list[Recorded]:
+    """The snapshots of job number `seq`, in the order of their ranking."""
+    query = "SELECT n, attempt, at_ms, rank, body FROM snapshots WHERE seq = ? ORDER BY n DESC, rank"
+    rows = (_Row(*row) for row in run(query, (seq,)))
+    return [_of_rows(list(members)) for _, members in groupby(rows, attrgetter("n"))]
+
+
+def _of_rows(rows: list[_Row]) -> Recorded:
+    first, members = rows[0], {row.rank: Snapshot.unpacked(row.body) for row in rows}
+    stored = json.loads(first.body)
+    return Recorded(first.attempt, first.at_ms, members, first.n, stored.get("marks"))
+
+
+def indispensable(snapshots: Sequence[Recorded]) -> set[int]:
+    """The numbers of the complete snapshots that no flawed one can stand in for: the newest, and the best."""
+    complete = [snapshot for snapshot in snapshots if not snapshot.ranked.is_flawed]
+    if not complete or len(complete) == len(snapshots):
+        return set()
+    return {complete[0].n, max(complete, key=attrgetter("attempt", "at_ms")).n}
+
+
+def restorable(snapshots: Sequence[Recorded]) -> list[Recorded]:
+    """Those that the ranking has not set aside."""
+    return [snapshot for snapshot in snapshots if not snapshot.ranked.set_aside]
+
+
+# -- the last snapshot of each attempt ---------------------------------------------------------------------------------
+
+# A program that does not resume overwrites its restored files, so an earlier attempt may have the only copy of the best
+# model. These snapshots are never restored, and so their `whole` trees are not kept. A dropped snapshot leaves its
+# reason, which `fetch` reports.
+
+
+_LATEST_ATTEMPTS, _LONGEST_ATTEMPTS = 2, 2  # kept per job: the latest, and of the others those that ran longest
+_MAX_DROP_REASONS = 100  # reasons per job
+OVER_LIMIT = (
+    f"a job keeps only those of its {_LATEST_ATTEMPTS} latest attempts, "
+    f"and of the {_LONGEST_ATTEMPTS} others that ran longest"
+)
+LOST = "no node had it any more"
+# The trees `t` that the job `j` needs. Those of its newest attempt are in its newest snapshot or its result.
+EARLIER_TREES = "attempt_trees t JOIN jobs j ON j.seq = t.seq AND t.attempt < j.attempt"
+_STARTED = (
+    "SELECT coalesce(min(at_ms) FILTER (WHERE state = 'running'), min(at_ms) FILTER (WHERE state = 'claimed')) "
+    "FROM history WHERE seq = ? AND attempt = ?"
+)
+_NOTE_LAST = (
+    "INSERT INTO attempt_snapshots VALUES (?,?,?,?,?,NULL) ON CONFLICT (seq, attempt) "
+    "DO UPDATE SET at_ms = excluded.at_ms, body = excluded.body WHERE dropped IS NULL RETURNING 1"
+)
+
+
+def note_last_of_attempt(run: RunStatement, seq: int, attempt: int, at_ms: int, snapshot: Mapping[str, Any]) -> None:
+    """Records the last snapshot so far of an attempt of job number `seq`. `snapshot` is a `Recorded.as_json`."""
+    started_ms = run(_STARTED, (seq, attempt)).fetchall()[0][0] or at_ms
+    if not run(_NOTE_LAST, (seq, attempt, started_ms, at_ms, json.dumps(snapshot, separators=(",", ":")))).fetchall():
+        return
+    _forget_attempt_trees(run, seq, attempt)
+    for member in snapshot["members"]:
+        for tree in filter(None, (member["outputs"], member["checkpoints"])):
+            run("INSERT OR IGNORE INTO attempt_trees VALUES (?,?,?,?)", (seq, attempt, tree["root"], tree["size"]))
+
+
+def trim_attempts(run: RunStatement, seq: int) -> set[str]:
+    """Drops a job's snapshots beyond the limit, and returns their trees. If a program resumes, its latest attempt got
+    furthest. If it starts again each time, its longest attempt did."""
+    query = "SELECT at_ms - started_ms, attempt FROM attempt_snapshots WHERE seq = ? AND dropped IS NULL ORDER BY 2"
+    shortest_first = sorted(run(query, (seq,)).fetchall()[:-_LATEST_ATTEMPTS])
+    return {
+        root
+        for _, attempt in shortest_first[:-_LONGEST_ATTEMPTS]
+        for root in drop_last_of_attempt(run, seq, attempt, OVER_LIMIT)
+    }
+
+
+def drop_last_of_attempt(run: RunStatement, seq: int, attempt: int, reason: str) -> set[str]:
+    """Drops the snapshot of an attempt, and returns its trees."""
+    run(
+        "UPDATE attempt_snapshots SET dropped = ?, body = NULL WHERE seq = ? AND attempt = ? AND dropped IS NULL",
+        (reason, seq, attempt),
+    )
+    run(
+        "DELETE FROM attempt_snapshots WHERE seq = ?1 AND attempt IN (SELECT attempt FROM attempt_snapshots "
+        "WHERE seq = ?1 AND dropped IS NOT NULL ORDER BY attempt DESC LIMIT -1 OFFSET ?2)",
+        (seq, _MAX_DROP_REASONS),
+    )
+    return _forget_attempt_trees(run, seq, attempt)
+
+
+def _forget_attempt_trees(run: RunStatement, seq: int, attempt: int) -> set[str]:
+    rows = run("DELETE FROM attempt_trees WHERE seq = ? AND attempt = ? RETURNING root", (seq, attempt))
+    return {root for (root,) in rows}
+
+
+def best_kept_attempt(run: RunStatement, seq: int, attempt: int) -> int:
+    """This attempt, or if its snapshot was dropped, the earlier attempt of the job that ran longest and has one.
+    Returns 0 if there is none."""
+    query = "SELECT 1 FROM attempt_snapshots WHERE seq = ? AND attempt = ? AND dropped IS NOT NULL"
+    if not run(query, (seq, attempt)).fetchall():
+        return attempt
+    query = (
+        "SELECT s.attempt FROM attempt_snapshots s JOIN jobs j ON j.seq = s.seq AND s.attempt < j.attempt "
+        "WHERE s.seq = ? AND s.dropped IS NULL ORDER BY s.at_ms - s.started_ms DESC, s.attempt LIMIT 1"
+    )
+    rows = run(query, (seq,)).fetchall()
+    return int(rows[0][0]) if rows else 0
+
+
+def of_earlier_attempts(run: RunStatement, seq: int, attempt: int) -> tuple[list[JobSnapshot], list[DroppedSnapshot]]:
+    """The last snapshots of the attempts before `attempt`: those that are kept, and those that were dropped."""
+    query = "SELECT attempt, body, dropped FROM attempt_snapshots WHERE seq = ? AND attempt < ? ORDER BY attempt DESC"
+    rows = run(query, (seq, attempt)).fetchall() if attempt > 1 else []
+    kept = [json.loads(body) for _, body, dropped in rows if dropped is None]
+    return kept, [{"attempt": number, "reason": dropped} for number, _, dropped in rows if dropped]

@@ -22,11 +22,11 @@ from coordination.jobs.records import (
 )
 from coordination.jobs.values import choices
 from coordination.jobs.values.kept_paths import WRITTEN, Kept
-from coordination.queue.tables import attempt_snapshots, deleted_files, file_times, lineage
+from coordination.queue.tables import deleted_files, file_times, lineage
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.files import FileTable, owner_of
 from coordination.queue.tables.lineage import Lineage
-from coordination.queue.tables.snapshots import Recorded, recorded
+from coordination.queue.tables.snapshots import Recorded, of_earlier_attempts, recorded
 from coordination.queue.tables.tree_refs import CANDIDATES, DEFINITION, NAME, SCHEDULE, TREE_REFS
 from coordination.queue.versions import choosing, keeping, rolling_back
 from coordination.reads.files import usage as file_usage
@@ -338,7 +338,7 @@ class FileReads:
             "snapshot": snapshots[0].with_projects() if snapshots else None,
             "checkpoints": [version.as_json() for version in saved],
         }
-        kept, dropped = attempt_snapshots.earlier(self._run, seq, attempt)
+        kept, dropped = of_earlier_attempts(self._run, seq, attempt)
         if kept:
             fields["earlier_snapshots"] = kept
         if dropped:

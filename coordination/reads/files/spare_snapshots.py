@@ -7,10 +7,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from coordination.queue.commands import SpareSnapshot
-from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.kept_jobs import IS_PINNED
 from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
-from coordination.queue.tables.snapshots import SET_ASIDE, indispensable, recorded
+from coordination.queue.tables.snapshots import EARLIER_TREES, SET_ASIDE, indispensable, recorded
 from coordination.queue.tables.tree_refs import EARLIER, SNAPSHOT, TREE_REFS
 
 

@@ -14,8 +14,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 from typing_extensions import TypedDict
 
 from coordination.queue.specs import of_template
-from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
-from coordination.queue.tables.snapshots import COMPLETED, Snapshot
+from coordination.queue.tables.snapshots import COMPLETED, EARLIER_TREES, Snapshot
 from coordination.queue.tables.tree_refs import OUTPUTS, SNAPSHOT, TREE_REFS
 from coordination.responses import says
 

@@ -10,7 +10,7 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
-from coordination.queue.tables import attempt_snapshots
+from coordination.queue.tables import snapshots
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
@@ -102,7 +102,7 @@ def test_the_last_snapshot_of_an_earlier_attempt_can_be_fetched(job, state, save
 def test_the_latest_and_the_longest_attempts_are_kept_but_only_the_newest_are_restored(job):
     job.run(5, 900, 7, 60, 6, 1, 2)
     assert [snapshot["attempt"] for snapshot in job.record("a")["earlier_snapshots"]] == [6, 4, 2]
-    assert job.fetch(3) == f"a: the last snapshot of attempt 3 was dropped, because {attempt_snapshots.OVER_LIMIT}"
+    assert job.fetch(3) == f"a: the last snapshot of attempt 3 was dropped, because {snapshots.OVER_LIMIT}"
     assert (job.fetch(9), root(OUTPUTS, 3) in job.wanted) == ("a: attempt 9 left no files", False)
     assert job.start() == [root(WHOLE, 7), root(WHOLE, 6)]
 
@@ -185,5 +185,5 @@ def test_the_warning_about_resuming_names_an_attempt_whose_snapshot_is_kept(job)
     assert warning().endswith("p2pctl fetch --attempt 3 a")
 
     for attempt in (2, 3, 4):
-        attempt_snapshots.drop(connection(job.state).execute, 1, attempt, attempt_snapshots.LOST)
+        snapshots.drop_last_of_attempt(connection(job.state).execute, 1, attempt, snapshots.LOST)
     assert "fetch" not in warning()
