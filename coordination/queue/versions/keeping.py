@@ -1,7 +1,7 @@
 """Decides which versions are kept, deletes the others, and reports the readers that have missed some.
 
-The invariant: a *held* version is never deleted automatically. A `keep` only counts, so by itself it would delete the
-model that a job is reading, a batch that no trainer has seen, or the last good model after a bad deploy. A kind's
+The invariant: a *held* version is never deleted automatically. A `keep` only counts, so without holds it would delete
+the model that a job is reading, a batch that no trainer has seen, or the last good model after a bad deploy. A kind's
 `keep`, ``files put --keep``, a loop's state and the expiry of withdrawn versions therefore all ask `_is_held`. No hold
 grows with age: a user places it, or it belongs to an unfinished job, to a reader's position, or to one of the few
 stored definitions.

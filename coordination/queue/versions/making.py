@@ -19,7 +19,7 @@ A job with the field `publish` gets its version in this order:
 5. `publish` returns the result that the state machine records. If a check has raised `Withheld`, the job completes with
    a warning and no version. Any other problem fails the job, without a retry.
 6. The state machine finishes the job. A completed job of the populator then uses up the versions that triggered it,
-   unless it was stale (`note_completed` in `series`).
+   unless it was stale (`Tracking.finished` in `tracking`, which calls `note_completed` in `series`).
 
 The other sources join at step 2, and have no `publish_if`:
 
