@@ -299,14 +299,14 @@ WHEN NOT EXISTS (SELECT 1 FROM files WHERE name = old.name AND version = old.ver
     DELETE FROM version_facts WHERE name = old.name AND version = old.version;
     DELETE FROM version_holds WHERE name = old.name AND version = old.version;
 END;
--- One row (coordination/queue/versions/keep_rules).
+-- One row (coordination/queue/versions/keeping).
 CREATE TABLE IF NOT EXISTS keep_rules (
     n INTEGER PRIMARY KEY, in_force INTEGER NOT NULL, former_names TEXT NOT NULL, body TEXT NOT NULL
 );
 -- The `keep` with which a name was last uploaded, or with which its loop stores it.
 CREATE TABLE IF NOT EXISTS name_keeps (name TEXT PRIMARY KEY, keep INTEGER NOT NULL, is_upload INTEGER NOT NULL) WITHOUT ROWID;
 -- The newest version of each name that a `keep` has deleted, and what recurring jobs have missed
--- (coordination/queue/versions/gaps).
+-- (coordination/queue/versions/keeping).
 CREATE TABLE IF NOT EXISTS trimmed_names (
     name TEXT PRIMARY KEY, version INTEGER NOT NULL, at_ms INTEGER NOT NULL
 ) WITHOUT ROWID;
@@ -331,7 +331,7 @@ CREATE TABLE IF NOT EXISTS verdicts (
     gate TEXT NOT NULL, reached TEXT NOT NULL
 );
 CREATE UNIQUE INDEX IF NOT EXISTS verdicts_of_kind ON verdicts (kind, name);
--- The newest saves that each service has offered (coordination/queue/versions/published_paths). `version` may be 0.
+-- The newest saves that each service has offered (coordination/queue/versions/making). `version` may be 0.
 CREATE TABLE IF NOT EXISTS published_paths (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, path BLOB NOT NULL, root TEXT NOT NULL, attempt INTEGER NOT NULL,
     mtime_us INTEGER NOT NULL, content TEXT NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL,

@@ -101,7 +101,7 @@ class Details(TypedDict):
     summary: NotRequired[str]  # the worker's guess at the cause. The leader moves it into the error, for display
     ran_ms: NotRequired[int]  # by the clock of its node. The leader does not journal it
     lacks_directory: NotRequired[bool]  # its process could not enter its working directory
-    rule: NotRequired[str]  # that the leader has applied (`leader.retry_decision`)
+    rule: NotRequired[str]  # that the leader has applied (`retry_decision`)
 
 
 class AttemptDone(NamedTuple):
@@ -210,7 +210,7 @@ class Lapse(NamedTuple):
 
 
 class Ruling(NamedTuple):
-    """The leader's decision about the failure of an attempt on `worker` (`leader.retry_decision`). Without one,
+    """The leader's decision about the failure of an attempt on `worker` (`retry_decision`). Without one,
     the attempt counts, the job waits for its backoff, and it avoids that worker."""
 
     id: str
@@ -224,7 +224,7 @@ class Ruling(NamedTuple):
     clears: bool = False  # nor the workers of its earlier failures
     lost: str = ""  # a node that ranks last for the job
     ending: str = ""  # why the job is not tried again, for its error if it fails
-    switches_snapshot: bool = False  # see `ranked_snapshots.switch`. Unless `is_last` is set, no exit code is final
+    switches_snapshot: bool = False  # see `snapshots.switch_for_retry`. Without `is_last`, no exit code is final
     keeps_count: bool = False  # with `renews`: its count of failures stays as it is
 
 
@@ -352,7 +352,7 @@ class Finish:
 class KeepSnapshots:
     """Records snapshots. Each is ignored if its job has completed or another attempt has been claimed; until then an
     attempt that was given up still has the newest files. With `by_attempt`, the last snapshot of an attempt outlasts
-    those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up.
+    those of later attempts (`tables.snapshots`). The result lists the trees that the jobs have given up.
 
     With `ranks`, `snapshot_ranking` decides which are kept. Otherwise they are the two newest. Without `knows_flaws`,
     a flawed snapshot ranks as a doubtful one that is overdue. An older snapshot stays at the end of its job's ranking
@@ -769,7 +769,7 @@ class MarkVersion:
 
 @dataclass(frozen=True, slots=True)
 class SetKeepRules:
-    """Replaces the rules by which versions are deleted. `rules` is JSON (`versions.keep_rules`)."""
+    """Replaces the rules by which versions are deleted. `rules` is JSON (`versions.keeping`)."""
 
     at_ms: int
     rules: str
@@ -837,7 +837,7 @@ class SavedPath(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PublishPaths:
-    """Makes a version of each of these saves of a running service (`versions.published_paths`). The result has an
+    """Makes a version of each of these saves of a running service (`versions.making`). The result has an
     `Outcome` for each."""
 
     at_ms: int

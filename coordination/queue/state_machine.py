@@ -21,7 +21,7 @@ from zlib import crc32
 
 import apsw
 
-from coordination import causes, job_warnings, repetitions
+from coordination import causes, job_warnings
 from coordination.causes import RELEASED, RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
@@ -59,7 +59,7 @@ from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.pruning import Pruning
 from coordination.queue.rows import rows_as
 from coordination.queue.tables import access as access_table
-from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, ranked_snapshots, url_pins
+from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, url_pins
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables import metrics as metric_table
@@ -70,9 +70,9 @@ from coordination.queue.tables.changed_roots import ChangedRoots
 from coordination.queue.tables.files import FileTable, PutAnswer
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
-from coordination.queue.tables.snapshots import SnapshotTable
+from coordination.queue.tables.snapshots import SnapshotTable, record_snapshot, switch_for_retry
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import following, keeping, published_paths, replacing, serving
+from coordination.queue.versions import following, keeping, making, replacing, serving
 from coordination.queue.versions.choosing import Gone, Window
 from coordination.queue.versions.names import Names
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
@@ -1085,14 +1085,14 @@ class QueueState:
         return returned
 
     def _repeated_for(self, seq: int) -> tuple[str, ...]:
-        return repetitions.in_force(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
+        return retry.repetitions_in_force(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
 
     def _may_still_run(self, seq: int) -> bool:
         return causes.may_still_run(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
 
     def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
         given_up = set[str]()
-        add = ranked_snapshots.add if command.ranks else journal_entries.add_unranked_snapshot
+        add = record_snapshot if command.ranks else journal_entries.add_unranked_snapshot
         for item in command.items:
             row = self._row(item.id)
             if row is None or row.attempt != item.attempt or row.state == S.COMPLETED:
@@ -1349,7 +1349,7 @@ class QueueState:
         endings, decided = [], {"rule": details["rule"]} if details is not None and "rule" in details else {}
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if ruling.switches_snapshot:
-            ranked_snapshots.switch(self._run, row.seq, row.attempt)
+            switch_for_retry(self._run, row.seq, row.attempt)
         waives_code = ruling.renews or (ruling.switches_snapshot and not ruling.is_last)
         if cause == "exit" and not waives_code and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
@@ -1671,11 +1671,12 @@ class QueueState:
         if asked is not None:
             row = self._reshape(row, asked, asked=None, failed_on=None)
         self._files.forget_lost(row.seq, command.lost)
+        self._snapshots.forget_lost(row.seq, command.lost)
         deleted_files.reset(self._run, self._arrays, row.seq)
         if not command.rerun:
             image_pins.release(self._run, row.seq, row.id)
         if row.state == S.COMPLETED:  # it starts from the beginning
-            self._files.forget_snapshots(row.seq)
+            self._snapshots.forget_completed(row.seq)
             rung_table.forget_stop(self._run, row.seq)
             self._run(self._q["leave_checkpoint"], (None, row.seq))
         self._run(self._q["restart_job"], (state.value, blockers, causes.BY_HAND, row.moves + 1, row.seq))
@@ -1843,9 +1844,9 @@ class QueueState:
         if not following.move(self._run, row.seq, command.path, self.now_ms):
             self._release(row, "it follows files of an untrusted node, and must be confined")
 
-    def _on_publish_paths(self, index: int, command: c.PublishPaths) -> list[published_paths.Outcome] | Refused:
+    def _on_publish_paths(self, index: int, command: c.PublishPaths) -> list[making.SaveOutcome] | Refused:
         row = self._row(command.id)
-        if row is None or row.attempt != command.attempt or not published_paths.may_publish(self._run, row.seq):
+        if row is None or row.attempt != command.attempt or not making.may_publish_saves(self._run, row.seq):
             return Refused(409, "the attempt is over")
         outcomes = self._names.publish_paths(row.seq, command, self.now_ms)
         for outcome in outcomes:

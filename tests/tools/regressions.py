@@ -1254,8 +1254,8 @@ FAULTS: dict[str, Fault] = {
     ),
     "invalid warnings of an untrusted node reach the journal": Fault(
         "ce4bc883",
-        "coordination/leader/retrying/failure_signs.py",
-        "_checked(done.details) or _plain_details(done)",
+        "coordination/reads/retry_facts.py",
+        "_checked_details(done.details) or _plain_details(done)",
         "done.details or _plain_details(done)",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_result_with_invalid_details_is_recorded_from_its_text",
     ),
@@ -2696,7 +2696,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a slow training replaces a newer model": Fault(
         "d39459778",
-        "coordination/queue/versions/stale_starts.py",
+        "coordination/queue/versions/making.py",
         ' or "was_newest" in given',
         "",
         "tests/unit/coordination/leader/series/test_publication.py::test_slow_job_replaces_a_newer_version_only_if_it_named_its_own_by_number",
@@ -2731,7 +2731,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a reader of a withdrawn version publishes": Fault(
         "d39459778",
-        "coordination/queue/versions/stale_starts.py",
+        "coordination/queue/versions/making.py",
         "if cut := descent.first_cut(run, ancestors):",
         "if cut := None:",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_readers_are_cancelled_and_publish_nothing_if_they_are_retried",
@@ -2745,14 +2745,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a reader that returns to @new skips a restored batch": Fault(
         "5bcf4085d",
-        "coordination/queue/versions/rewinding.py",
+        "coordination/queue/versions/rolling_back.py",
         "return bool(self._run(_HAS_READ_NEW,",
         "return False and bool(self._run(_HAS_READ_NEW,",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_reader_that_has_another_window_for_a_while_is_told_of_a_restored_batch",
     ),
     "a reader that a roll-back has moved forward skips a restored batch": Fault(
         "589325fd2",
-        "coordination/queue/versions/rewinding.py",
+        "coordination/queue/versions/rolling_back.py",
         "= min(used, lowest[",
         "= max(used, lowest[",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_restored_batch_that_the_roll_back_itself_has_passed_is_reported",
