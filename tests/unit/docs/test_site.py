@@ -24,8 +24,8 @@ from tests.support.patience import HUNG
 from tests.support.sources.documents import Page
 
 SITE = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))
-PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "p2p/cli/skills/p2pctl/SKILL.md", *SITE]
-MANUAL = [name for name in PAGES if name != "CHANGELOG.md"]  # the changelog also names what was removed
+MANUAL = ["README.md", "CONTRIBUTING.md", "SECURITY.md", "p2p/cli/skills/p2pctl/SKILL.md", *SITE]
+PAGES = [*MANUAL, "CHANGELOG.md", "CHANGELOG-0.1-0.4.md"]  # the changelogs also name what was removed
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
 IMPORT = re.compile(r"from ((?:p2p|coordination|config|scripts|app)\b[\w.]*) import (\w+(?:, \w+)*)")
 
