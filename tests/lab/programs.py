@@ -25,7 +25,7 @@ PACED = {"sitecustomize.py": SOURCES["pace_optimizers.py"]}
 @dataclass(frozen=True, kw_only=True)
 class Program:
     name: str
-    submit: str  # the whole ``p2pctl submit`` command
+    submit: str  # the whole ``p2pctl run`` or ``p2pctl submit`` command
     files: Mapping[str, str] = field(repr=False)
     environment: Callable[[], str] = packages.frameworks
     is_confined: bool = False  # whether a member submits it, and not the admin

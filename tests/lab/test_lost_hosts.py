@@ -41,7 +41,7 @@ components:
 
 def only_on(program, *nodes):
     others = "".join(f" --not-node {node}" for node in ("box-1", "box-2", "box-3", "hidden") if node not in nodes)
-    return replace(program, submit=program.submit.replace("p2pctl submit", f"p2pctl submit{others}"))
+    return replace(program, submit=program.submit.replace(" -- ", f"{others} -- ", 1))
 
 
 def node_behind_tunnel(lab):

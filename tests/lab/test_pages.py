@@ -45,7 +45,7 @@ def test_sweep_page(lab, project):
         assert install in Page("README.md").take("bash")  # test_fleet_page.py runs it
         output = project.run("\n".join(sweep))
     assert "weights.bin\n" in output and "seed 31: epoch 5 of 5\n" in output and "1.png\n2.png\n" in output
-    weights = {path.name: (path / "out/weights.bin").read_bytes() for path in project.path("results").iterdir()}
+    weights = {path.name: (path / "out/weights.bin").read_bytes() for path in project.path("p2p-runs").glob("*/*/")}
     assert set(weights) == {str(n) for n in range(1, 31)}
     assert len(set(weights.values())) == 30 and {len(variants) for variants in weights.values()} == {1_000}
 
@@ -71,10 +71,10 @@ def test_engines_page(project):
     packages.download(*pins.PYTORCH)
     with Page("docs/guides/multi-node.md") as page:
         torchrun, dask, ray = page.take("bash")
-    assert "0 | 328350 with 3 workers" in project.run(dask)
-    assert "0 | 328350 with 2 nodes" in project.run(ray)
+    assert "328350 with 3 workers" in project.run(dask)
+    assert "328350 with 2 nodes" in project.run(ray)
     ranks = sorted(project.run(torchrun).splitlines())
-    assert ranks == ["0 | rank 0 of 4", "0 | rank 1 of 4", "1 | rank 2 of 4", "1 | rank 3 of 4"]
+    assert ranks == ["rank 0 of 4", "rank 1 of 4", "rank 2 of 4", "rank 3 of 4"]
 
 
 def test_function_runs_in_the_environment_at_the_same_place_in_the_home_of_the_host(lab, project):

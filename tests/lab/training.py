@@ -20,11 +20,13 @@ VARIABLES = ("OMP_NUM_THREADS=1", "HF_HUB_OFFLINE=1", "YOLO_OFFLINE=true")
 
 
 class Job:
-    """A job whose program prints its progress through ``trainers/pace.py``. `options` are added to `submit`."""
+    """A job whose program prints its progress through ``trainers/pace.py``. `options` are added to `submit`.
+    A ``p2pctl run`` detaches, and takes no GPU, because a host has fewer GPUs than it has jobs."""
 
     def __init__(self, lab, project, submit, options=""):
-        retried = f"p2pctl submit --max-attempts 100 --retry-backoff 0 {options}"
-        self.id = project.run(submit.replace("p2pctl submit", retried)).strip()
+        retried = f"--max-attempts 100 --retry-backoff 0 {options}"
+        submit = submit.replace("p2pctl submit", f"p2pctl submit {retried}")
+        self.id = project.run(submit.replace("p2pctl run", f"p2pctl run -d --gpus 0 {retried}")).strip()
         self.lab, self.project, self.attempt, self.cuts = lab, project, 1, 0
 
     def expect_retry(self):
@@ -80,7 +82,7 @@ class Run(Job):
         if program.prepare:
             project.run(f"SAVES={saves} {self._bin}python {program.prepare}")
         options += "".join(f" --env {variable}" for variable in self._variables)
-        place = f" --image {image} -- " if image else f" -- {self._bin}"
+        place = f" --image {image} --image-mode plain -- " if image else f" -- {self._bin}"
         super().__init__(lab, project, program.submit.replace(" -- ", place), f"--cpus 0.4 {options}")
 
     def run_undisturbed(self):

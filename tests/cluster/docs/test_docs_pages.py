@@ -39,8 +39,8 @@ SAID = {
     ),
     "docs/guides/run.md": ("rate0.1", "faston2cores", "wastrainedatrate0.1", "rate0.2", "atrate0.4", "atrate0.5"),
     "docs/guides/grids.md": (
-        "lr=1e-2bs=64",
-        "train--lr1e-3--bs64",
+        "4runs:4completed",
+        "trainedwith--lr1e-3--bs64\nmodel.txt\n",
         "2completed(1stoppedearly)",
         "stoppedearlyatreport2ofval:0.5missedthecutoff0.1(thelowest1of2runs)",
         "largeat0.001",
@@ -52,7 +52,7 @@ SAID = {
         "lowestvalof3completedruns:0.2in",
         "trainedat0.01",
         "valoverepoch",
-        "params.lr:0.05->0.02\nrequires.memory_mb:(notset)->2048\n",
+        "params.lr:0.05->0.02\nname:single->again\nrequires.memory_mb:(notset)->2048\n",
         "thebestrateis0.02",
     ),
     "docs/guides/pipelines.md": ("5data/numbers", "thebestguessis6", "trainisunchanged", "newweights"),
@@ -160,7 +160,7 @@ raise SystemExit(0 if options.resume else 1)
 def test_command_for_timm_resumes_and_reads_only_whole_validations(node: NodeProcess, tmp_path: Path) -> None:
     (command,) = (block for block in Page("docs/guides/trainers.md").take("bash") if "last.pth.tar" in block)
     (tmp_path / "train.py").write_text(LIKE_TIMM)
-    command = command.replace("-- python", f"--retry-backoff 0 -- {sys.executable}")
+    command = command.replace("-- python", f"-d --retry-backoff 0 -- {sys.executable}")
     job = run(command, tmp_path, P2P_URL=node.url, PATH=forked_shell.search_path()).strip()
     assert node.wait_for(job, "completed", "failed")["state"] == "completed"
     (row,) = node.request("GET", f"/results?jobs={job}")[1]["runs"]

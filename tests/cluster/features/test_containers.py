@@ -390,15 +390,16 @@ def test_guide_runs_as_written(site: Site, registries: Registries, tmp_path: Pat
     train = '#!/bin/sh\necho "$*" > arguments\n[ ! -d /data ] || { mkdir -p /results; cp /data/words /results; }\n'
     trainer = Dockerfile({"Entrypoint": ["/app/train"], "WorkingDir": "/app"}, {"app/train": train})
     trainer.publish(registries.storage, "trainer:1")
+    Dockerfile({}, {"etc/marker": "in the image\n"}).publish(registries.storage, "python:1")
+    Dockerfile({}, {"etc/marker": "after a login\n"}).publish(registries.storage, "guide:1")
     with Page("docs/guides/containers.md") as page:
         script = "\n".join(page.take("bash")).replace("-- python", "-- sh")
     images = {
-        "python:3.12": site.image,
+        "python:3.12": f"{registries.public}/python:1",
         "registry.example.com/trainer:1.0": f"{registries.public}/trainer:1",
         "registry.example.com/private:1.0": f"{registries.private}/guide:1",
     }
     script = re.sub(r"(?<=--image )\S+", lambda found: images[found[0]], script)
-    registry.publish(registries.storage, "guide:1", [registry.busybox_layer({"etc/marker": "after a login\n"})])
     (tmp_path / "train.py").write_text("cat /etc/marker")
     (tmp_path / "corpus").mkdir()
     (tmp_path / "corpus/words").write_text("some words")

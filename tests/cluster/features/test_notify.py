@@ -20,6 +20,7 @@ def test_guide_works_and_a_restart_during_an_outage_loses_nothing(tmp_path: Path
     password.parent.mkdir()
     password.touch(0o600)
     password.write_text("secret\n")
+    (project := tmp_path / "project").mkdir()
     (tmp_path / "bin").mkdir()
     interpreter.install(tmp_path / "bin")
     with SmtpServer(login=("cluster", "secret")) as server:
@@ -30,7 +31,7 @@ def test_guide_works_and_a_restart_during_an_outage_loses_nothing(tmp_path: Path
             shell = {"P2P_URL": node.url, "PATH": f"{tmp_path}/bin:{activated()['PATH']}"}
             said = p2pctl("sbatch", "--mail-type=FAIL", "--wrap=true", via=node, cwd=tmp_path)
             assert said.code == 0 and "no e-mail is sent" in said.err and "p2pctl jobs notify --email" in said.err
-            id = run(submit, tmp_path, **shell).split()[-1]
+            id = run(submit, project, **shell).split()[-1]
             wait_until(lambda: "421 busy" in str(node.job(id).get("notifications")))
             assert "not delivered yet (e-mail to you@example.org)" in p2pctl("job", id, via=node).out
             node.kill()
