@@ -91,6 +91,7 @@ nav:
       - Alerts: reference/alerts.md
       - Warnings: reference/warnings.md
       - Retry rules: reference/retries.md
+      - Files and versions: reference/files.md
       - Prometheus metrics: reference/metrics.md
       - Restarts: reference/restarts.md
       - Applied folders: reference/applied-folders.md
