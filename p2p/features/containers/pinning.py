@@ -2,6 +2,7 @@
 
 The leader keeps that *pin* (`coordination.leader.submitting.image_tags`). A node that has the image does not contact
 the registry. The tag is pulled again only if the registry has deleted the image, or if it came from no registry.
+A member of an array fails instead of using another image than the registry gave the first.
 """
 
 from __future__ import annotations
@@ -45,6 +46,9 @@ class Pinning:
         pulled = known[1] if known and known[0] == pin else await self._get(job, client, pin)
         if pin is None and (pin := await self._pin(job, client, pulled)) and not self._is(pulled, pin):
             pulled = await self._get(job, client, pin)  # another node was first
+        if array and pin is not None and not pin.is_own and not self._is(pulled, pin):  # its runs must be comparable
+            remedy = f"to use what the tag names now, submit the array again, or run p2pctl retry {job.id}"
+            raise PullFailed(f"the registry no longer has the image of its array, {pin.name}; {remedy}")
         if array:
             self._of_arrays = dict([*self._of_arrays.items(), (array, (pin, pulled))][-MOST_REMEMBERED:])
         if pin is not None and not self._is(pulled, pin):

@@ -146,15 +146,26 @@ async def test_outage_of_the_registry_stops_only_a_node_without_the_image(cluste
         await cluster.attempt(job, "b")
 
 
-async def test_member_whose_image_was_deleted_continues_in_the_new_one_with_a_warning(cluster: Cluster) -> None:
-    (array,) = await cluster.post(JOB | {"array": "1-3"})
+async def test_member_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand(cluster: Cluster) -> None:
+    (array,) = await cluster.post(JOB | {"array": "1-3", "max_attempts": 1})
     await cluster.attempt(f"{array}.1", "a")
     cluster.registry.tag, cluster.registry.deleted = "two", {digest("one")}
-    attempts = ((2, "b"), (2, "a"), (3, "a"))
-    assert [await cluster.attempt(f"{array}.{n}", node) for n, node in attempts] == ["two", "two", "one"]
-    record = cluster.record(f"{array}.2")
+    with pytest.raises(PullFailed, match="no longer has"):
+        await cluster.attempt(member := f"{array}.2", "b")
+    cluster.end(member, "b", ok=False)
+    assert await cluster.attempt(f"{array}.3", "a") == "one"
+    cluster.apply(c.Retry(cluster.clock.now, member))
+    assert await cluster.attempt(member, "b") == "two"
+    assert cluster.record(array)["warnings"] == [f"1 of its runs used another image; see {member}"]
+
+
+async def test_single_job_whose_image_was_deleted_continues_in_the_new_one_with_a_warning(cluster: Cluster) -> None:
+    (job,) = await cluster.post(JOB)
+    await cluster.attempt(job, "a")
+    cluster.registry.tag, cluster.registry.deleted = "two", {digest("one")}
+    assert [await cluster.attempt(job, node) for node in "ba"] == ["two", "two"]
+    record = cluster.record(job)
     assert record["image_digest"] == digest("two") and "the registry no longer has" in record["warnings"][0]
-    assert cluster.record(array)["warnings"] == [f"1 of its runs used another image; see {array}.2"]
 
 
 async def test_gang_whose_image_was_deleted_starts_again_in_one_image_without_losing_an_attempt(
