@@ -6,10 +6,11 @@ The leader encrypts the credentials of a job, but every member can download the 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from config import credentials
+from config import credentials, documents
 
 Content = TypeVar("Content")
 _FILLED_IN_LATER = re.compile(r"\{[\w.-]+\}")
@@ -23,7 +24,10 @@ def note(path: Path, content: Content) -> Content:
 
 
 def with_credentials(folder: Path) -> list[Path]:
-    """Those in the folder that have a credential."""
+    """Those in the folder that have a credential. Its p2p.yaml counts even if this command does not use it."""
+    if (project_file := folder / "p2p.yaml").is_file() and project_file.absolute() not in _read:
+        with suppress(documents.Unreadable, OSError):
+            note(project_file, documents.parse(documents.read(project_file)).value)
     top = folder.resolve()
     return [path for path, content in _read.items() if path.resolve().is_relative_to(top) and _has_credential(content)]
 
