@@ -2785,6 +2785,20 @@ FAULTS: dict[str, Fault] = {
         "{of: True for",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_member_changes_only_own_names_and_jobs_and_learns_of_the_others",
     ),
+    "the runs of an array use different images": Fault(
+        "5f5da7b8a",
+        "p2p/features/containers/pinning.py",
+        "if array and pin is not None and not pin.is_own",
+        "if False and pin is not None and not pin.is_own",
+        "tests/unit/p2p/features/containers/test_pinning.py::test_member_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand",
+    ),
+    "submit uploads the credentials in p2p.yaml": Fault(
+        "4ca8d0b8c",
+        "p2p/cli/submit/source_files.py",
+        "project_file.absolute() not in _read",
+        "False",
+        "tests/unit/p2p/cli/submit/test_source_files.py::test_project_file_is_searched_although_the_command_has_not_read_it",
+    ),
 }
 
 
