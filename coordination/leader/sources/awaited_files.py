@@ -297,6 +297,9 @@ def _times(record: JobRecord) -> dict[str, str]:
 
 
 def _trees(record: JobRecord) -> dict[str, str]:
+    dropped = next(filter(job_warnings.SOME_OUTPUTS_DROPPED.matches, record["warning_details"]), None)
+    if dropped and record["state"] == "completed":  # the files of a job that has failed are known to be partial
+        raise NoFiles(f"the outputs of {record['id']} are incomplete; {dropped['message']}")
     trees = passed_on(record)
     if any(tree["files"] for tree in trees.values()):
         return {str(rank): tree["root"] for rank, tree in trees.items()}

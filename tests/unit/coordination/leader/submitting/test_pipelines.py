@@ -15,7 +15,7 @@ from config.settings import QueueSettings
 from coordination.access.callers import CALLER, Caller, Role
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput, Refused
-from coordination.job_warnings import OUTPUT_ABSENT
+from coordination.job_warnings import OUTPUT_ABSENT, SOME_OUTPUTS_DROPPED
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.space.file_expiry import FileExpiry
@@ -189,6 +189,15 @@ async def test_source_without_outputs_fails_a_job_and_cancels_an_array(leader: L
     await leader.dispatcher.operator.retry(job, key="")
     leader.complete(source)
     assert (await leader.settled(job))["state"] == "pending"
+
+
+async def test_job_fails_if_its_source_has_completed_without_some_of_its_files(leader: Leader) -> None:
+    """As a Python call does whose undeclared files exceed their limit."""
+    source, job = await leader.post({}, {"from": "#0:data"})
+    leader.complete(source, warning=f"{SOME_OUTPUTS_DROPPED.prefix}model.pt")
+    record = await leader.settled(job)
+    assert (record["state"], record["reason"]) == ("failed", "no_source_files")
+    assert "model.pt" in record["error"]
 
 
 async def test_job_fails_if_the_outputs_were_deleted(leader: Leader) -> None:
