@@ -2799,6 +2799,13 @@ FAULTS: dict[str, Fault] = {
         "False",
         "tests/unit/p2p/cli/submit/test_source_files.py::test_project_file_is_searched_although_the_command_has_not_read_it",
     ),
+    "a later step gets a part of a call's files": Fault(
+        "3cd1d6bc7",
+        "coordination/leader/sources/awaited_files.py",
+        'if dropped and record["state"] == "completed":',
+        "if False:",
+        "tests/unit/coordination/leader/submitting/test_pipelines.py::test_job_fails_if_its_source_has_completed_without_some_of_its_files",
+    ),
 }
 
 
