@@ -2792,12 +2792,12 @@ FAULTS: dict[str, Fault] = {
         "if False and pin is not None and not pin.is_own",
         "tests/unit/p2p/features/containers/test_pinning.py::test_member_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand",
     ),
-    "submit uploads the credentials in p2p.yaml": Fault(
+    "a client uploads the credentials in p2p.yaml": Fault(
         "4ca8d0b8c",
-        "p2p/cli/submit/source_files.py",
-        "project_file.absolute() not in _read",
-        "False",
-        "tests/unit/p2p/cli/submit/test_source_files.py::test_project_file_is_searched_although_the_command_has_not_read_it",
+        "p2p/transfer/sending/credentials.py",
+        "found | job_credentials.project_files(top, sizes)",
+        "found",
+        "tests/unit/p2p/transfer/sending/test_credentials.py::test_project_file_with_a_credential_is_withheld_and_named",
     ),
     "a later step gets a part of a call's files": Fault(
         "3cd1d6bc7",

@@ -3,6 +3,7 @@
 Login files are known by their path. Private keys and tokens are known by their content, which is read only from small
 files. Unless its name suggests a credential, a file must start with the key, so a source file with a test key is sent.
 A ``.env`` file is never uploaded. It is part of the job, where the leader encrypts it.
+`job_credentials` searches a ``p2p.yaml``.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from config import secret_names
 from p2p.transfer.content import read_start
+from p2p.transfer.sending import job_credentials
 from p2p.transfer.tree import BadTree, shown
 
 MAX_BYTES = 64 << 10
@@ -68,10 +70,12 @@ def read_env_files(top: Path, sizes: Mapping[bytes, int]) -> tuple[dict[str, str
 
 
 def find(top: Path, sizes: Mapping[bytes, int], token: str | None) -> list[bytes]:
-    """The paths below `top` that are login files, or have a private key, a user's token or `token`."""
+    """The paths below `top` that are login files or a ``p2p.yaml`` with a credential, or that have a private key, a
+    user's token or `token`."""
     small = [path for path, size in sizes.items() if 0 < size <= MAX_BYTES]
     prefix = os.fsencode(top) + b"/"  # a Path for each file would cost more than reading it
-    return sorted(path for path in small if _is_credential(prefix, path, token or "", len(small) <= MAX_SEARCHED))
+    found = {path for path in small if _is_credential(prefix, path, token or "", len(small) <= MAX_SEARCHED)}
+    return sorted(found | job_credentials.project_files(top, sizes))
 
 
 def _is_credential(prefix: bytes, path: bytes, token: str, reads_all: bool) -> bool:

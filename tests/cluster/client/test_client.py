@@ -366,3 +366,18 @@ def test_no_result_is_lost_when_a_node_dies(tmp_path: Path) -> None:
         node.kill()
         go.touch()
         assert mapped.result(NEVER) == list(range(6))
+
+
+def test_program_is_told_why_it_lacks_a_project_file_with_a_credential(
+    node: NodeProcess, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    reads = [sys.executable, "-c", "open('p2p.yaml')"]
+    (tmp_path / "p2p.yaml").write_text("env: {STOP_TOKEN: <|endoftext|>}")
+    Client(node.url, working_dir=tmp_path).submit(reads, max_attempts=1).result(NEVER)
+    (tmp_path / "p2p.yaml").write_text("env: {WANDB_API_KEY: made-up-key}")
+    job = Client(node.url, working_dir=tmp_path).submit(reads, max_attempts=1)
+    with pytest.raises(JobFailed):
+        job.result(NEVER)
+    assert "credentials not sent: 'p2p.yaml'" in caplog.text
+    (warning,) = job.record()["warnings"]
+    assert "contains credentials" in warning and "!/p2p.yaml" in warning

@@ -107,3 +107,44 @@ def test_checkout_ignores_the_credential_files_of_the_docs(tmp_path):
     subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
     ignored = subprocess.run(["git", "check-ignore", *paths], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ignored.stdout.split() == paths
+
+
+WITH_KEY = b"env: {WANDB_API_KEY: made-up-key}\n"
+
+
+@pytest.mark.parametrize(
+    ("path", "content"),
+    [
+        ("p2p.yaml", WITH_KEY),
+        ("p2p.yaml", b"command: train --db postgres://ann:made-up-password@db/runs"),
+        ("vision/p2p.yaml", b"env: [DB_PASS=hunter2]"),
+        ("p2p.yaml", WITH_KEY + b"command: [not closed"),
+        ("p2p.yaml", WITH_KEY + b"#" * credentials.MAX_BYTES),
+    ],
+    ids=["variable", "url", "nested", "invalid", "large"],
+)
+def test_project_file_with_a_credential_is_withheld_and_named(tmp_path, path, content):
+    directory = prepared(tmp_path, {path: content})
+    assert path.encode() not in directory.paths
+    assert directory.notices() == [f"credentials not sent: {path!r} (to send one, add !/{path} to .p2pignore)"]
+    assert directory.job_fields("root")["not_sent"] == {"credential": [path]}
+
+
+def test_file_to_which_the_project_file_links_is_withheld(tmp_path):
+    (tmp_path / "p2p.yaml").symlink_to("jobs/gpu.yaml")
+    assert b"jobs/gpu.yaml" not in prepared(tmp_path, {"jobs/gpu.yaml": WITH_KEY}).paths
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"p2p.yaml": b"secret: WANDB_API_KEY\nenv: {MODE: fast, HF_TOKEN: '{token}'}"},
+        {"p2p.yaml": b"env: {STOP_TOKEN: <|endoftext|>, FORWARD_PASS: fused}"},
+        {"p2p.yaml": b"secret: WANDB_API_KEY\nenv: [not closed"},
+        {"p2p.yaml": WITH_KEY, ".p2pignore": b"!/p2p.yaml"},
+    ],
+    ids=["secret", "settings", "invalid", "included"],
+)
+def test_program_can_read_a_project_file_that_has_no_credential_or_is_included(tmp_path, files):
+    directory = prepared(tmp_path, files)
+    assert b"p2p.yaml" in directory.paths and not directory.notices()
