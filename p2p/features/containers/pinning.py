@@ -2,7 +2,10 @@
 
 The leader keeps that *pin* (`coordination.leader.submitting.image_tags`). A node that has the image does not contact
 the registry. The tag is pulled again only if the registry has deleted the image, or if it came from no registry.
-A member of an array fails instead of using another image than the registry gave the first.
+
+Another image may have other code. If the registry has deleted the image, a member of an array therefore fails, and so
+does every attempt after a job's first. A retry by hand releases the pin. A service takes the new image, because it must
+keep running.
 """
 
 from __future__ import annotations
@@ -46,9 +49,8 @@ class Pinning:
         pulled = known[1] if known and known[0] == pin else await self._get(job, client, pin)
         if pin is None and (pin := await self._pin(job, client, pulled)) and not self._is(pulled, pin):
             pulled = await self._get(job, client, pin)  # another node was first
-        if array and pin is not None and not pin.is_own and not self._is(pulled, pin):  # its runs must be comparable
-            remedy = f"to use what the tag names now, submit the array again, or run p2pctl retry {job.id}"
-            raise PullFailed(f"the registry no longer has the image of its array, {pin.name}; {remedy}")
+        if pin is not None and not pin.is_own and not self._is(pulled, pin):
+            _check_may_change_image(job, pin)
         if array:
             self._of_arrays = dict([*self._of_arrays.items(), (array, (pin, pulled))][-MOST_REMEMBERED:])
         if pin is not None and not self._is(pulled, pin):
@@ -117,3 +119,14 @@ class Pinning:
         finally:
             shown.cancel()
             job.doing = ""
+
+
+def _check_may_change_image(job: LocalJob, deleted: Pin) -> None:
+    """The runs of an array must be comparable. An earlier attempt may have saved its state where no snapshot shows it,
+    such as on shared storage, so every later attempt counts as resuming."""
+    if job.spec.array:
+        remedy = f"to use what the tag names now, submit the array again, or run p2pctl retry {job.id}"
+        raise PullFailed(f"the registry no longer has the image of its array, {deleted.name}; {remedy}")
+    if job.attempt > 1 and not job.spec.service:
+        remedy = f"to continue in what the tag names now, run p2pctl retry {job.id}"
+        raise PullFailed(f"the registry no longer has the image of its earlier attempts, {deleted.name}; {remedy}")

@@ -159,8 +159,43 @@ async def test_member_whose_image_was_deleted_uses_another_one_only_after_a_retr
     assert cluster.record(array)["warnings"] == [f"1 of its runs used another image; see {member}"]
 
 
-async def test_single_job_whose_image_was_deleted_continues_in_the_new_one_with_a_warning(cluster: Cluster) -> None:
+async def test_started_job_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand(
+    cluster: Cluster,
+) -> None:
     (job,) = await cluster.post(JOB)
+    await cluster.attempt(job, "a")
+    cluster.registry.tag, cluster.registry.deleted = "two", {digest("one")}
+    with pytest.raises(PullFailed, match=f"no longer has .* p2pctl retry {job}"):
+        await cluster.attempt(job, "b")
+    cluster.end(job, "b", ok=False)
+    assert await cluster.attempt(job, "a") == "one"
+    cluster.apply(c.Retry(cluster.clock.now, job))
+    assert await cluster.attempt(job, "b") == "two"
+
+
+async def test_started_gang_whose_image_was_deleted_does_not_resume_in_another_one(cluster: Cluster) -> None:
+    (gang,) = await cluster.post(JOB | {"nodes": 2})
+    cluster.claim(gang, "a", "b")
+    assert [await cluster.image(gang, node) for node in "ab"] == ["one", "one"]
+    await cluster.dispatcher.release_in_progress([gang], "drained")
+    cluster.registry.tag, cluster.registry.deleted = "two", {digest("one")}
+    cluster.engines["b"].has.clear()
+    cluster.claim(gang, "a", "b")
+    with pytest.raises(PullFailed, match="p2pctl retry"):
+        await cluster.image(gang, "b")
+    assert cluster.record(gang)["image_digest"] == digest("one")
+
+
+async def test_job_of_a_batch_starts_in_the_new_image_if_the_first_was_deleted(cluster: Cluster) -> None:
+    first, second = await cluster.post(JOB, JOB)
+    await cluster.attempt(first, "a", ok=True)
+    cluster.registry.tag, cluster.registry.deleted = "two", {digest("one")}
+    assert [await cluster.attempt(second, node) for node in "ba"] == ["two", "two"]
+
+
+async def test_service_whose_image_was_deleted_continues_in_the_new_one_with_a_warning(cluster: Cluster) -> None:
+    service = {"image": TAG, "command": ["serve"], "service": True, "name": "api", "retry_backoff_seconds": 0}
+    (job,) = (await cluster.dispatcher.submitter.submit([service], batch=True, key="", digest=""))["ids"]
     await cluster.attempt(job, "a")
     cluster.registry.tag, cluster.registry.deleted = "two", {digest("one")}
     assert [await cluster.attempt(job, node) for node in "ba"] == ["two", "two"]
@@ -168,7 +203,7 @@ async def test_single_job_whose_image_was_deleted_continues_in_the_new_one_with_
     assert record["image_digest"] == digest("two") and "the registry no longer has" in record["warnings"][0]
 
 
-async def test_gang_whose_image_was_deleted_starts_again_in_one_image_without_losing_an_attempt(
+async def test_new_gang_whose_image_was_deleted_starts_again_in_one_image_without_losing_an_attempt(
     cluster: Cluster,
 ) -> None:
     (gang,) = await cluster.post(JOB | {"nodes": 2})
