@@ -2793,14 +2793,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/features/containers/test_pinning.py::test_member_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand",
     ),
     "a job resumes in another image": Fault(
-        "5f5da7b8a",
+        "e75a183e9",
         "p2p/features/containers/pinning.py",
         "if job.attempt > 1 and not job.spec.service:",
         "if False:",
         "tests/unit/p2p/features/containers/test_pinning.py::test_started_job_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand",
     ),
     "a client uploads the credentials in p2p.yaml": Fault(
-        "4ca8d0b8c",
+        "03050829b",
         "p2p/transfer/sending/credentials.py",
         "found | job_credentials.project_files(top, sizes)",
         "found",
