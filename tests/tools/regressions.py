@@ -2792,6 +2792,34 @@ FAULTS: dict[str, Fault] = {
         "{of: True for",
         "tests/unit/coordination/leader/series/test_roll_backs.py::test_member_changes_only_own_names_and_jobs_and_learns_of_the_others",
     ),
+    "the runs of an array use different images": Fault(
+        "5f5da7b8a",
+        "p2p/features/containers/pinning.py",
+        "    if job.spec.array:",
+        "    if False:",
+        "tests/unit/p2p/features/containers/test_pinning.py::test_member_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand",
+    ),
+    "a job resumes in another image": Fault(
+        "e75a183e9",
+        "p2p/features/containers/pinning.py",
+        "if job.attempt > 1 and not job.spec.service:",
+        "if False:",
+        "tests/unit/p2p/features/containers/test_pinning.py::test_started_job_whose_image_was_deleted_uses_another_one_only_after_a_retry_by_hand",
+    ),
+    "a client uploads the credentials in p2p.yaml": Fault(
+        "03050829b",
+        "p2p/transfer/sending/credentials.py",
+        "found | job_credentials.project_files(top, sizes)",
+        "found",
+        "tests/unit/p2p/transfer/sending/test_credentials.py::test_project_file_with_a_credential_is_withheld_and_named",
+    ),
+    "a later step gets a part of a call's files": Fault(
+        "3cd1d6bc7",
+        "coordination/leader/sources/awaited_files.py",
+        'if dropped and record["state"] == "completed":',
+        "if False:",
+        "tests/unit/coordination/leader/submitting/test_pipelines.py::test_job_fails_if_its_source_has_completed_without_some_of_its_files",
+    ),
 }
 
 
