@@ -39,10 +39,12 @@ def record_start(job: LocalJob, contents: Contents | None = None) -> None:
 def _record_start(job: LocalJob, contents: Contents | None) -> None:
     if found := _versions(_in_places(SnapshotPlaces(job).all)):
         (job.folder / MANIFEST).write_bytes(msgpack.packb(found))
-    if contents is not None and contents.history:
+    if contents is not None and contents.metric_values:
         checksums = file_sources.checksums(_oldest_first(found), MOST_FILES)
         by_path = {os.fsencode(path): sums for path, sums in checksums.items()}
-        (job.folder / INHERITED).write_bytes(msgpack.packb([contents.history, by_path, best_files.restored(contents)]))
+        (job.folder / INHERITED).write_bytes(
+            msgpack.packb([contents.metric_values, by_path, best_files.restored(contents)])
+        )
 
 
 def inherited(job: LocalJob) -> tuple[saved_values.History | None, dict[str, bytes], best_files.BestFiles | None]:

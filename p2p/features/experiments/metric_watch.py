@@ -112,9 +112,9 @@ class MetricWatch(AttemptHook, MetricReader):
     def is_metric_file(self, name: str) -> bool:
         return is_metric_file(name)
 
-    def has_series(self, contents: Contents) -> bool:
+    def has_several_values(self, contents: Contents) -> bool:
         try:
-            return any(len(metric.points) > 1 for metric in saved_values.unpacked(contents.history).values())
+            return any(len(metric.points) > 1 for metric in saved_values.unpacked(contents.metric_values).values())
         except ValueError:
             return False
 

@@ -32,8 +32,8 @@ class Save:
     @property
     def parts(self) -> Counter[bytes]:
         """What the next save probably has too. Numbered files count as one, unless they are shards."""
-        counts = Counter(map(names.series_of, self.files))
-        return Counter({series: count if names.is_shard(series) else 1 for series, count in counts.items()})
+        counts = Counter(map(names.sequence_of, self.files))
+        return Counter({sequence: count if names.is_shard(sequence) else 1 for sequence, count in counts.items()})
 
 
 @dataclass

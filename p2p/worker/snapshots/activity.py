@@ -61,7 +61,7 @@ class FileActivity:
         self._earlier = EarlierState(places, self.growth)
         # The folders that a job follows cannot be turned back with the rest.
         self._may_leave_out_drafts = places.is_whole_job and not places.job.spec.follows
-        self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
+        self._steady: set[bytes] = set()  # the sequences whose files had the same size in two successive snapshots
         self.listing: Listing = {}
         self._tops: Listing = {}
         self.at_start: Listing = {}  # before the job started; unknown if it `is_adopted`
@@ -250,7 +250,7 @@ class FileActivity:
             self.period = Period(self.looked, self.looked)
         elif not self.period.is_open:
             saves = self.rhythm.pending_saves(self.open_files.streams)
-            self.period = Period(max((series.settles_at for series in saves), default=self.looked), self.looked)
+            self.period = Period(max((sequence.settles_at for sequence in saves), default=self.looked), self.looked)
         self.listing = self._base = listing
         if entries is not None:
             self._earlier.remember(listing, entries)
@@ -262,6 +262,8 @@ class FileActivity:
 
     def _note_steady(self, changed: Collection[bytes]) -> None:
         if changed:
-            sizes = {(names.series_of(path), stamp.size) for path, stamp in self._base.items()}
-            alike = sizes & {(names.series_of(path), self.listing[path].size) for path in changed}
-            self._steady |= {series for series, size in alike if size >= formats.FEW_BYTES} - self.rhythm.status_files()
+            sizes = {(names.sequence_of(path), stamp.size) for path, stamp in self._base.items()}
+            alike = sizes & {(names.sequence_of(path), self.listing[path].size) for path in changed}
+            self._steady |= {
+                sequence for sequence, size in alike if size >= formats.FEW_BYTES
+            } - self.rhythm.status_files()

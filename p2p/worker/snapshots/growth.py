@@ -67,9 +67,9 @@ class Growth:
     def __init__(self, places: SnapshotPlaces) -> None:
         self._places = places
         self._files: dict[bytes, _File] = {}
-        self._first_seen: dict[bytes, float] = {}  # by series: the scan that first found it changed
+        self._first_seen: dict[bytes, float] = {}  # by sequence: the scan that first found it changed
         self._repeated: set[bytes] = set()
-        self._shortened: set[bytes] = set()  # the series of which a changed file has vanished
+        self._shortened: set[bytes] = set()  # the sequences of which a changed file has vanished
 
     def is_log(self, path: bytes) -> bool:
         known = self._files.get(path)
@@ -83,12 +83,12 @@ class Growth:
         return self._files[path].pace if path in self._files else _NO_PACE
 
     def is_repeated(self, path: bytes) -> bool:
-        """Whether a later scan than the first found a file of its series rewritten, or another such file."""
-        return names.series_of(path) in self._repeated
+        """Whether a later scan than the first found a file of its sequence rewritten, or another such file."""
+        return names.sequence_of(path) in self._repeated
 
     def is_rotated(self, path: bytes) -> bool:
-        """Whether its series is repeated, and an earlier file of it has vanished."""
-        return self.is_repeated(path) and names.series_of(path) in self._shortened
+        """Whether its sequence is repeated, and an earlier file of it has vanished."""
+        return self.is_repeated(path) and names.sequence_of(path) in self._shortened
 
     def is_whole(self, path: bytes) -> bool | None:
         """See `formats.is_whole`."""
@@ -111,7 +111,7 @@ class Growth:
 
     def forget(self, path: bytes) -> None:
         if self._files.pop(path, None) is not None:
-            self._shortened.add(names.series_of(path))
+            self._shortened.add(names.sequence_of(path))
 
     def note(self, path: bytes, before: Stamp | None, now: Stamp, scanned_at: float) -> bool:
         """Notes that a file has changed. Returns whether it is new or has only grown."""
@@ -121,9 +121,9 @@ class Growth:
         if before is not None and not is_first and before.mtime_ns != now.mtime_ns:
             seconds = max((now.mtime_ns - before.mtime_ns) / 1e9, known.pace.longest_seconds)
             known.pace = WritePace(known.pace.rewrites + (not has_grown), seconds)
-        series = names.series_of(path)
-        if self._first_seen.setdefault(series, scanned_at) < scanned_at and not has_grown:
-            self._repeated.add(series)
+        sequence = names.sequence_of(path)
+        if self._first_seen.setdefault(sequence, scanned_at) < scanned_at and not has_grown:
+            self._repeated.add(sequence)
         if names.is_event_log(path):
             known.appends = APPENDS
         elif not _NEVER_IN_TEXT.isdisjoint(known.tail) or not (has_grown or before is None):

@@ -226,7 +226,7 @@ class JobSnapshots:
     ) -> list[JobWarning]:
         """Returns the warnings about paths in the restored files. Blocks."""
         job, metrics = attempt.job, self._metrics()
-        is_restored = bool(contents.entries or contents.history)
+        is_restored = bool(contents.entries or contents.metric_values)
         if is_restored:  # this reads files, so it precedes the watches on them
             metrics.record_start(job, contents)
         warnings = same_path.arrange(job, contents, is_alone=is_alone)

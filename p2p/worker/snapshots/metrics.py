@@ -12,7 +12,7 @@ from p2p.worker.snapshots.restore import Contents
 class Metrics(NamedTuple):
     """The job's metrics for a snapshot: all values for its tree, and their summary for the queue."""
 
-    history: bytes = b""
+    metric_values: bytes = b""
     summary: str = ""
 
 
@@ -27,7 +27,7 @@ class SnapshotMetrics:
         """Whether the node itself reads files of this name."""
         return False
 
-    def has_series(self, contents: Contents) -> bool:
+    def has_several_values(self, contents: Contents) -> bool:
         """Whether a restored snapshot has several values of a metric."""
         return False
 

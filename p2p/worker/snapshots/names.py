@@ -137,7 +137,7 @@ def is_status(path: bytes) -> bool:
 
 
 def may_be_results(path: bytes) -> bool:
-    """Whether a program may collect its results in this file, or in the series to which it belongs."""
+    """Whether a program may collect its results in this file, or in the sequence to which it belongs."""
     if is_monitoring(path) or not _MONITORING_FOLDERS.isdisjoint(path.split(b"/")[:-1]):
         return False
     if path.endswith((b"-shm", b"-journal")):  # SQLite keeps no new rows in these
@@ -165,13 +165,13 @@ def may_be_weights(path: bytes) -> bool:
 
 
 def is_shard(path: bytes) -> bool:
-    """Whether the files of its series may all belong to one save."""
+    """Whether the files of its sequence may all belong to one save."""
     return any(part in path for part in (b"-of-", b"shard", b"rank", b".distcp"))
 
 
-def is_separate(series: bytes) -> bool:
-    """Whether each file of a series seems to be of use alone, as a game is."""
-    return b"#" in name_of(series) and not is_shard(series) and words_in(series).isdisjoint(_STATE_WORDS)
+def is_separate(sequence: bytes) -> bool:
+    """Whether each file of a sequence seems to be of use alone, as a game is."""
+    return b"#" in name_of(sequence) and not is_shard(sequence) and words_in(sequence).isdisjoint(_STATE_WORDS)
 
 
 def has_header(path: bytes) -> bool:
@@ -195,18 +195,18 @@ def has_temporary_suffix(path: bytes) -> bool:
 def beside_finished(temporary: Collection[bytes], paths: Iterable[bytes]) -> list[bytes]:
     """Those of the `temporary` paths that have a finished version among the `paths`, as ``step-2.tmp`` has in
     ``step-1``."""
-    finished = {series_of(path) for path in paths if not is_temporary(path)} if temporary else set()
+    finished = {sequence_of(path) for path in paths if not is_temporary(path)} if temporary else set()
     renamed = {path: parent_of(path) + b"/" + _TEMPORARY.sub(b"", name_of(path)) for path in temporary}
-    return [path for path, target in renamed.items() if series_of(target) in finished]
+    return [path for path, target in renamed.items() if sequence_of(target) in finished]
 
 
 def is_numbered(path: bytes) -> bool:
     return b"#" in _pattern(name_of(path))
 
 
-def series_of(path: bytes) -> bytes:
+def sequence_of(path: bytes) -> bytes:
     """The path without its counters, times and random parts: ``checkpoint-500/model.pt`` is ``checkpoint-#/model.pt``.
-    Successive saves write the same series. A repository is one series, because each commit writes other names."""
+    Successive saves write the same sequence. A repository is one sequence, because each commit writes other names."""
     parts = path.split(b"/")
     if not REPOSITORIES.isdisjoint(parts):
         parts = parts[: next(n for n, part in enumerate(parts, 1) if part in REPOSITORIES)]

@@ -57,10 +57,10 @@ class NewWork:
         self._inherited: dict[bytes, Entry] = {}  # the restored files that earlier attempts wrote
         self._restored: dict[bytes, set[bytes]] = {}  # contents, by `_kind`
         self._watches: dict[bytes, int | None] = {}  # of restored files, by path
-        self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
+        self._first: dict[bytes, bytes] = {}  # sequence -> the first content that was seen
         self._read_before_exit: set[bytes] | None = None
         self._results = ResultFiles(activity, Contents())
-        self._series: dict[bytes, _RestoredSequence] = {}  # by `_sequences_in_folder`
+        self._sequences: dict[bytes, _RestoredSequence] = {}  # by `_sequences_in_folder`
 
     def start_from(self, contents: Contents, is_read_by_node: Callable[[str], bool]) -> None:
         """Call this after the node's last read of the restored files. `is_read_by_node` gets a file's name. Blocks."""
@@ -70,10 +70,10 @@ class NewWork:
         files.sort(key=lambda entry: -contents.times.get(entry.path, 0))
         for entry in files:
             self._restored.setdefault(_kind(entry.path), set()).add(entry.content)
-            self._first.setdefault(names.series_of(entry.path), entry.content)
-            series = _sequences_in_folder(entry.path)
-            known = self._series.get(series) or _RestoredSequence(entry.path, contents.times.get(entry.path, 0))
-            self._series[series] = known._replace(oldest=entry.path)
+            self._first.setdefault(names.sequence_of(entry.path), entry.content)
+            sequence = _sequences_in_folder(entry.path)
+            known = self._sequences.get(sequence) or _RestoredSequence(entry.path, contents.times.get(entry.path, 0))
+            self._sequences[sequence] = known._replace(oldest=entry.path)
         self._results = ResultFiles(self._activity, contents)
         self._at_start = {entry.path: entry.content for entry in files}
         uploaded = {entry.content for entry in self._uploaded()}
@@ -161,10 +161,10 @@ class NewWork:
     def _note_continued(self, saved: Collection[bytes], read: Collection[bytes]) -> None:
         """Notes the newest restored file that the `saved` paths continue."""
         newest_ns = 0
-        for name in self._series.keys() & map(_sequences_in_folder, saved):
-            series = self._series[name]
-            if _kind(series.oldest) in read or not self._results.is_replaced(series.oldest):
-                newest_ns = max(newest_ns, series.newest_ns)
+        for name in self._sequences.keys() & map(_sequences_in_folder, saved):
+            sequence = self._sequences[name]
+            if _kind(sequence.oldest) in read or not self._results.is_replaced(sequence.oldest):
+                newest_ns = max(newest_ns, sequence.newest_ns)
         self._job.resumption.continues_from = newest_ns / 1e9
 
     def _is_written(self, path: bytes, stamp: Stamp, started_ns: int) -> bool:
@@ -196,7 +196,7 @@ class NewWork:
     def _is_repeated(self, path: bytes, files: SnapshotContents) -> bool:
         """Several shards may belong to one save."""
         content = files.entries[path].content
-        has_changed = self._first.setdefault(names.series_of(path), content) != content
+        has_changed = self._first.setdefault(names.sequence_of(path), content) != content
         return (has_changed or self._activity.growth.is_repeated(path)) and not names.is_shard(path)
 
     def close(self) -> None:
@@ -208,7 +208,7 @@ class NewWork:
 
 def _kind(path: bytes) -> bytes:
     """Equal for the files of successive saves, even if each attempt has a folder of its own."""
-    return names.series_of(names.name_of(path))
+    return names.sequence_of(names.name_of(path))
 
 
 def _sequences_in_folder(path: bytes) -> bytes:

@@ -50,7 +50,7 @@ class ScanPace:
 
     def note_gang_snapshot(self) -> None:
         """If saves are frequent, the other members need to know exactly how long this state lasts."""
-        if any(series.quiet < IDLE_SECONDS for series in self._activity.rhythm.changed.values()):
+        if any(sequence.quiet < IDLE_SECONDS for sequence in self._activity.rhythm.changed.values()):
             self._watch_until = self._clock() + LEAD_SECONDS
 
     def least(self, share: float = BUSY_SHARE) -> float:
@@ -69,9 +69,9 @@ class ScanPace:
         if due_in > LEAD_SECONDS:
             return self.idle(due_in - LEAD_SECONDS)
         rhythm, now = self._activity.rhythm, self._clock()
-        delay = min((series.quiet / 4 for series in rhythm.changed.values()), default=IDLE_SECONDS)
+        delay = min((sequence.quiet / 4 for sequence in rhythm.changed.values()), default=IDLE_SECONDS)
         pause = now - self._activity.changed_at  # a longer one needs less precision
         delay = min(delay, max(BUSY_SECONDS, pause / 4) if pause < IDLE_SECONDS else IDLE_SECONDS)
         if unsettled := rhythm.unsettled(now):
-            delay = min(delay, max(series.settles_at for series in unsettled) - now)
+            delay = min(delay, max(sequence.settles_at for sequence in unsettled) - now)
         return max(delay, SHORTEST_SECONDS, self.least())

@@ -31,7 +31,7 @@ from p2p.worker.workspace import ignored_copies, image_layout
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 LINKED = b"linked"
-HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.saved_values`
+METRIC_VALUES = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.saved_values`
 RECEIVED = b"received/"  # likewise, the start of the paths of `received`
 UNRETURNED = b"unreturned/"  # likewise, before each of `SnapshotPlaces.unreturned`, so that clients ignore it
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))

@@ -31,7 +31,7 @@ from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import (
     CHECKPOINTS,
-    HISTORY,
+    METRIC_VALUES,
     OUTPUTS,
     RECEIVED,
     UNRETURNED,
@@ -51,7 +51,8 @@ ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 class Contents:
     """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members.
     `newest` has the time of each file on the member that wrote it last, and so is the same for all members.
-    `history` has the job's metrics, and `left_out` the paths that this member had and its snapshot lacks."""
+    `metric_values` has the job's packed metrics, and `left_out` the paths that this member had and its snapshot
+    lacks."""
 
     entries: dict[bytes, Entry] = field(default_factory=dict)
     directories: set[bytes] = field(default_factory=set)
@@ -59,7 +60,7 @@ class Contents:
     own: set[bytes] = field(default_factory=set)
     conflicts: set[bytes] = field(default_factory=set)
     newest: dict[bytes, int] = field(default_factory=dict)
-    history: bytes = b""
+    metric_values: bytes = b""
     left_out: set[bytes] = field(default_factory=set)
     hard_links: Sequence[Sequence[bytes]] = ()  # of this member; see `SnapshotManifest`
     open: Mapping[bytes, bool] = field(default_factory=dict)  # likewise
@@ -117,8 +118,8 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store, *, with_work
         described = SnapshotManifest.unpacked(store.read_file(listed)) if listed else SnapshotManifest({}, {})
         received = {path.removeprefix(RECEIVED): entries.pop(path) for path in [*entries] if path.startswith(RECEIVED)}
         (contents.own_paths if member == rank else contents.other_paths).extend(described.paths)
-        if (history := entries.pop(HISTORY, None)) is not None and member == rank:
-            contents.history = store.read_file(history)
+        if (values := entries.pop(METRIC_VALUES, None)) is not None and member == rank:
+            contents.metric_values = store.read_file(values)
         for stored in [path for path in entries if path.startswith(UNRETURNED)]:
             contents.unreturned.add(path := stored.removeprefix(UNRETURNED))
             entries.setdefault(path, entries.pop(stored)._replace(path=path))

@@ -1,4 +1,4 @@
-"""Recognizes results that a program adds to: a file that grows, a database, or a series of numbered files.
+"""Recognizes results that a program adds to: a file that grows, a database, or a sequence of numbered files.
 
 A program can continue these without reading them, because it only appends, or skips the files that exist.
 """

@@ -50,7 +50,7 @@ def read(process: processes.Stat) -> Stage | None:
 def _program(words: Iterable[bytes]) -> int:
     """From the first two words that are no options, such as ``python train.py``. Folders and numbers may differ
     between attempts."""
-    plain = [names.series_of(names.name_of(word)) for word in words if word and not word.startswith(b"-")]
+    plain = [names.sequence_of(names.name_of(word)) for word in words if word and not word.startswith(b"-")]
     return zlib.crc32(b" ".join(plain[:2]))
 
 

@@ -29,10 +29,10 @@ def set_in_order(files: Iterable[tuple[Any, WantedFileTimes]], wait_seconds: flo
 
 
 def _compared(location: bytes) -> Sequence[Hashable]:
-    """Programs choose among the files of a series, of a folder, and of one name in any folder."""
+    """Programs choose among the files of a sequence, of a folder, and of one name in any folder."""
     folder, _, name = location.rpartition(b"/")
-    kind = names.series_of(name)
-    return ("series", folder, kind), ("folder", folder), ("name", kind)
+    kind = names.sequence_of(name)
+    return ("sequence", folder, kind), ("folder", folder), ("name", kind)
 
 
 def _importance(location: bytes) -> int:

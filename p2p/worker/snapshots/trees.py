@@ -63,7 +63,7 @@ class SnapshotTrees:
         if not files.listing and job.nodes > 1 and not (job.spec.followed or job.spec.follows):
             return None
         metrics = self._metrics_of(files.listing)
-        whole, outputs, checkpoints = files.whole(metrics.history), files.outputs, files.checkpoints
+        whole, outputs, checkpoints = files.whole(metrics.metric_values), files.outputs, files.checkpoints
         followed = {path: followed_tree(job, path, files, unfinished, self._uploaded()) for path in job.spec.followed}
         self.keep(files, [whole, outputs, checkpoints, *followed.values()])
         unusable = {doubt.path} if doubt is not None and doubt.is_certain else set()

@@ -202,7 +202,7 @@ class SnapshotWatcher:
         activity.look(is_due=is_due)
         has_changed = activity.changed_at >= activity.looked
         if has_changed:
-            self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
+            self.saved_at = max((sequence.last for sequence in activity.rhythm.saves()), default=-math.inf)
         is_over = self.saved_at > saves.saved_at and activity.rhythm.is_settled(activity.looked)
         if is_over or has_changed:
             listing = self.capture.sizes.without_holes(activity.listing)
@@ -279,7 +279,7 @@ class SnapshotWatcher:
         has_grown = now.size > activity.listing[path].size
         if activity.open_files.is_stream(path) or (has_grown and activity.growth.is_log(path)):
             return True
-        return now.size > 0 and names.series_of(path) in activity.rhythm.status_files()
+        return now.size > 0 and names.sequence_of(path) in activity.rhythm.status_files()
 
     def _choose(self) -> Listing:
         self._state = state = self._judge()
@@ -289,7 +289,7 @@ class SnapshotWatcher:
         """The state to capture, for which the job's open files have been checked. Raises Postponed."""
         activity, scan_seconds = self._activity, self._pace.least()
         is_overdue = self._is_overdue(activity.looked)
-        if all(series.never_rests(scan_seconds) for series in activity.rhythm.unsettled(activity.looked)):
+        if all(sequence.never_rests(scan_seconds) for sequence in activity.rhythm.unsettled(activity.looked)):
             activity.check_writers()  # this is costly, and files that still change are in doubt anyway
         doubt = judge.doubt_about(activity.evidence(scan_seconds))
         if doubt is not None and not (is_overdue or doubt.drafts):
@@ -478,9 +478,9 @@ class SnapshotWatcher:
         """Why the files may not be what the program meant to write, or ""."""
         if end.is_unsynced:
             return "its machine restarted"
-        late = [series for series in self._activity.rhythm.saves() if series.last > end.trusted_until]
+        late = [sequence for sequence in self._activity.rhythm.saves() if sequence.last > end.trusted_until]
         if late or (self._activity.mapped and end.trusted_until < math.inf):
-            paths = [path for series in late for path in series.paths]
+            paths = [path for sequence in late for path in sequence.paths]
             return f"its GPU may have failed before it wrote {user_path(min(paths)) if paths else 'its last files'}"
         return ""
 
@@ -503,12 +503,12 @@ class SnapshotWatcher:
         left = {doubt.path: False} if doubt is not None and doubt.is_certain else {}
         if end.was_killed and (self._job.spec.followed or self._job.spec.published):
             by_age = sorted(activity.listing, key=lambda path: activity.listing[path].mtime_ns)
-            newest = {names.series_of(path): path for path in by_age}
+            newest = {names.sequence_of(path): path for path in by_age}
             for path, appends in activity.open.items():
                 if appends:
                     left[path] = True
                 elif doubt is not None or path not in activity.open_files.saving:
-                    left[newest.get(names.series_of(path), path)] = False
+                    left[newest.get(names.sequence_of(path), path)] = False
         return left
 
     def _needs_last_snapshot(self, ending: str) -> bool:

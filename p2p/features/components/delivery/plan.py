@@ -333,7 +333,7 @@ def _is_lost(row: DeliveredFile, edition: Edition) -> bool:
 
 def _sort_of(name: bytes) -> tuple[bytes, bytes]:
     """The pattern of a file's directory and extension, which stays the same if its name has a time or a random word."""
-    return names.series_of(name.rpartition(b"/")[0]), names.series_of(names.suffix(name))
+    return names.sequence_of(name.rpartition(b"/")[0]), names.sequence_of(names.suffix(name))
 
 
 def _marked(name: bytes, source: str) -> bytes:

@@ -52,4 +52,4 @@ def role_by_word(path: bytes) -> FollowedRole | None:
 
 
 def is_numbered(path: bytes) -> bool:
-    return b"#" in names.series_of(path)
+    return b"#" in names.sequence_of(path)

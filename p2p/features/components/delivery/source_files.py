@@ -75,7 +75,7 @@ class SourceFiles:
         self._databases: set[bytes] = set()
         self._open: dict[bytes, bool] = {}  # as `FileActivity.open`
         self._opened: dict[bytes, _Seen] = {}  # when each was first found open
-        self._written_once: set[bytes] = set()  # the series of which a file was soon closed
+        self._written_once: set[bytes] = set()  # the sequences of which a file was soon closed
         self._sides: dict[bytes, list[Stamp | None]] = {}  # of each closed database when it was last read
         self.cuts: dict[bytes, LastCut] = {}  # the files of the newest edition
         self.withheld: dict[bytes, Withheld] = {}
@@ -103,12 +103,12 @@ class SourceFiles:
 
     def _note_closed(self) -> None:
         closed = (self._opened.keys() & self._seen.keys()) - self._open.keys() - self._inherited.open.keys()
-        continued = set(map(names.series_of, self._open.keys() - self.cuts.keys()))
+        continued = set(map(names.sequence_of, self._open.keys() - self.cuts.keys()))
         for path in closed:
-            series = names.series_of(path)
+            sequence = names.sequence_of(path)
             was_brief = self._activity.looked - self._opened[path].at < timing.LONGEST_SAVE_SECONDS
-            if path in self.withheld or (series in continued and was_brief and not self.is_side_file(path)):
-                self._written_once.add(series)
+            if path in self.withheld or (sequence in continued and was_brief and not self.is_side_file(path)):
+                self._written_once.add(sequence)
 
     def _see(self, path: bytes, stamp: Stamp) -> _Seen:
         if path in self._seen and self._seen[path].stamp == stamp:
@@ -144,7 +144,9 @@ class SourceFiles:
             return math.inf
         if self._previous(path):
             return 0.0
-        return timing.LONGEST_SAVE_SECONDS if names.series_of(path) in self._written_once else timing.SHORT_SAVE_SECONDS
+        return (
+            timing.LONGEST_SAVE_SECONDS if names.sequence_of(path) in self._written_once else timing.SHORT_SAVE_SECONDS
+        )
 
     def _has_lines(self, path: bytes) -> bool:
         return self._seen[path].is_text and not names.is_weights(path) and path not in self._activity.mappers

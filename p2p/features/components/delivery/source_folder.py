@@ -203,7 +203,7 @@ class SourceFolder:
         elif self._must_wait(doubt):
             raise Postponed(doubt.reason)
         else:
-            activity.open_files.streams.update(map(names.series_of, activity.open_files.saving))
+            activity.open_files.streams.update(map(names.sequence_of, activity.open_files.saving))
             self._note_drafts(temporary.drafts_in(evidence)[0])
         return {path for path, since in self._drafts.items() if activity.looked - since < 2 * timing.DEADLINE_SECONDS}
 
@@ -225,13 +225,13 @@ class SourceFolder:
         return activity.looked - self._waits_since < (2 * deadline if doubt.is_certain else deadline)
 
     def _adds_games(self) -> bool:
-        """Whether the changes seem to be separate results, instead of a save: new files of one numbered series."""
+        """Whether the changes seem to be separate results, instead of a save: new files of one numbered sequence."""
         activity = self._activity
         changed = {*activity.rhythm.paths(), *activity.open_files.saving} & activity.listing.keys()
         files = [path for path in changed if activity.listing[path].is_file]
-        series = {names.series_of(path) for path in files if not names.is_temporary(path)}
+        sequences = {names.sequence_of(path) for path in files if not names.is_temporary(path)}
         is_rewrite = not self._files.cuts.keys().isdisjoint(files)
-        return len(series) == 1 and not is_rewrite and names.is_separate(min(series))
+        return len(sequences) == 1 and not is_rewrite and names.is_separate(min(sequences))
 
     # -- making an edition ---------------------------------------------------------------------------------------------
 

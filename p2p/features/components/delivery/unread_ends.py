@@ -52,7 +52,7 @@ class UnreadEnds:
         self._reads: AccessTimes | None = None
         self._files: dict[bytes, _File] = {}
         self._settled = defaultdict[str, set[bytes]](set)  # by source, the open files that need no more watching
-        self._return_seconds: dict[bytes, float] = {}  # by series, the longest time between two reads of one file
+        self._return_seconds: dict[bytes, float] = {}  # by sequence, the longest time between two reads of one file
         self.taken: set[bytes] = set()
 
     @property
@@ -130,8 +130,8 @@ class UnreadEnds:
         if file.read_at is None:
             file.read_at = now
         elif file.behind_since is not None:
-            series = names.series_of(name)
-            self._return_seconds[series] = max(self._return_seconds.get(series, 0.0), now - file.read_at)
+            sequence = names.sequence_of(name)
+            self._return_seconds[sequence] = max(self._return_seconds.get(sequence, 0.0), now - file.read_at)
             self._forget(name)
 
     def while_running(self) -> set[bytes]:
@@ -157,7 +157,7 @@ class UnreadEnds:
             if file.read_at is None:
                 continue
             was_awaited = file.read_at - file.arrived_at <= AWAITED_SECONDS
-            never_returns = names.series_of(name) not in self._return_seconds
+            never_returns = names.sequence_of(name) not in self._return_seconds
             if (never_returns and (was_awaited or not file.is_open)) or self._is_overdue(name, file, CLOSED_SECONDS):
                 found.add(name)
         return found
@@ -167,4 +167,4 @@ class UnreadEnds:
         if file.behind_since is None:
             return False
         due_at = min(file.behind_since + open_seconds, file.closed_at + CLOSED_SECONDS)
-        return self._clock() >= due_at + 2 * self._return_seconds.get(names.series_of(name), 0.0)
+        return self._clock() >= due_at + 2 * self._return_seconds.get(names.sequence_of(name), 0.0)

@@ -46,7 +46,7 @@ def restored(contents: Contents) -> Versions:
 
 
 def _is_checkpoint(name: bytes) -> bool:
-    return names.is_checkpoint(name) or names.series_of(name) != name
+    return names.is_checkpoint(name) or names.sequence_of(name) != name
 
 
 def _lags(mtime_ns: int, size: int, saved_ns: float) -> bool:

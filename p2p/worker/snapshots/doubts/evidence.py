@@ -67,7 +67,7 @@ class SaveEvidence:
     open_files: OpenFiles
     checked_scan_at: float  # the start of the last scan after which the open files were checked
     temporary: Set[bytes]  # the paths with a temporary name, unless `resume_with` spells them out
-    steady: Set[bytes]  # the series whose files had the same size in two successive snapshots
+    steady: Set[bytes]  # the sequences whose files had the same size in two successive snapshots
     scan_seconds: float  # the least time between two scans
     stop: Stop | None
     end: ProcessEnd | None  # None while the job runs

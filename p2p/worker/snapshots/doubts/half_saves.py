@@ -52,7 +52,7 @@ def _incidental(evidence: SaveEvidence, changed: Collection[bytes]) -> set[bytes
         others = (path for path in files if not names.may_be_weights(path))
         texts = {path for path in files if names.suffix(path) in (b"txt", b"json")}
         found.update(texts, (path for path in others if names.role_of(path) <= FileRole.RESULT))
-    return {path for path in found if names.series_of(path) not in evidence.steady or names.is_log(path)}
+    return {path for path in found if names.sequence_of(path) not in evidence.steady or names.is_log(path)}
 
 
 def _holds_state(path: bytes, listing: Listing) -> bool:
@@ -60,12 +60,12 @@ def _holds_state(path: bytes, listing: Listing) -> bool:
 
 
 def _has_successor(gone: Collection[bytes], incidental: Collection[bytes], listing: Listing, before: Listing) -> bool:
-    """Whether a save remains after the deletion: another file of their series, or one that was written since."""
-    deleted, written_ns = set(map(names.series_of, gone)), max(before[path].mtime_ns for path in gone)
+    """Whether a save remains after the deletion: another file of their sequence, or one that was written since."""
+    deleted, written_ns = set(map(names.sequence_of, gone)), max(before[path].mtime_ns for path in gone)
     left = [path for path in listing if path not in incidental and _holds_state(path, listing)]
     if any(map(names.is_weights, gone)):
         left = list(filter(names.may_be_weights, left))
-    return any(listing[path].mtime_ns >= written_ns or names.series_of(path) in deleted for path in left)
+    return any(listing[path].mtime_ns >= written_ns or names.sequence_of(path) in deleted for path in left)
 
 
 def _was_moved(path: bytes, listing: Listing) -> bool:
@@ -80,11 +80,11 @@ def _was_moved(path: bytes, listing: Listing) -> bool:
 def not_known_whole(evidence: SaveEvidence, paths: Collection[bytes]) -> Iterator[bytes]:
     """Those of these files that neither their format nor a rename shows to be complete."""
     listing = evidence.listing
-    sizes = {(names.series_of(path), stamp.size) for path, stamp in evidence.previous.items()}
+    sizes = {(names.sequence_of(path), stamp.size) for path, stamp in evidence.previous.items()}
     for path in paths:
         if path not in listing or not listing[path].is_file or _was_moved(path, listing):
             continue
-        is_like_predecessor = (names.series_of(path), listing[path].size) in sizes
+        is_like_predecessor = (names.sequence_of(path), listing[path].size) in sizes
         if not (evidence.growth.is_whole(path) or (is_like_predecessor and _may_be_renamed(evidence, path))):
             yield path
 
@@ -106,10 +106,10 @@ def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Ite
     least: dict[bytes, int] = {}
     for path, stamp in before.items():
         if stamp.is_file:
-            series = names.series_of(path)
-            least[series] = min(least.get(series, stamp.size), stamp.size)
+            sequence = names.sequence_of(path)
+            least[sequence] = min(least.get(sequence, stamp.size), stamp.size)
     for path in paths:
-        size, usual = listing[path].size, before[path].size if path in before else least.get(names.series_of(path), 0)
+        size, usual = listing[path].size, before[path].size if path in before else least.get(names.sequence_of(path), 0)
         if not size and (usual or is_weights(path)):
             yield Doubt(f"{user_path(path)} is empty", path)
         elif size < SMALLER * usual and (names.may_be_weights(path) or usual >= FEW_BYTES):
@@ -118,11 +118,11 @@ def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Ite
 
 def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Doubt]:
     """Numbered directories, such as ``checkpoint-2``, that have only some of the files of their predecessors."""
-    changed = {names.series_of(path) for path in directories if names.is_numbered(path)}
+    changed = {names.sequence_of(path) for path in directories if names.is_numbered(path)}
     siblings = defaultdict[bytes, list[bytes]](list)
     for path, stamp in listing.items():
-        if stamp.is_directory and (series := names.series_of(path)) in changed:
-            siblings[series].append(path)
+        if stamp.is_directory and (sequence := names.sequence_of(path)) in changed:
+            siblings[sequence].append(path)
     for paths in siblings.values():
         # Times do not show the order, because emptying an old directory makes it the newest.
         *older, path = sorted(paths, key=_numbers)
@@ -139,10 +139,10 @@ def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Doubt
 
 
 def _contents(directory: bytes, listing: Listing) -> dict[bytes, bool]:
-    """The series of the files below a directory, and whether each may hold a part of a save."""
+    """The sequences of the files below a directory, and whether each may hold a part of a save."""
     start = directory + b"/"
     inside = (path for path, stamp in listing.items() if path.startswith(start) and stamp.is_file)
-    return {names.series_of(path[len(start) :]): _holds_state(path, listing) for path in inside}
+    return {names.sequence_of(path[len(start) :]): _holds_state(path, listing) for path in inside}
 
 
 def _numbers(path: bytes) -> list[int]:

@@ -19,9 +19,9 @@ def doubt_about(evidence: SaveEvidence) -> Doubt | None:
 def _doubts(evidence: SaveEvidence) -> Iterator[Doubt]:
     """Drafts come last, because a doubt about them means that there is no other."""
     if evidence.end is None:
-        for series in evidence.rhythm.unsettled(evidence.now):
-            if not series.never_rests(evidence.scan_seconds):
-                path = min(series.paths, key=evidence.caches.__contains__)
+        for sequence in evidence.rhythm.unsettled(evidence.now):
+            if not sequence.never_rests(evidence.scan_seconds):
+                path = min(sequence.paths, key=evidence.caches.__contains__)
                 yield Doubt(f"{user_path(path)} keeps changing", path)
     drafts, uncertain = temporary.drafts_in(evidence)
     drafts -= evidence.caches
@@ -43,11 +43,13 @@ def _while_running(evidence: SaveEvidence, drafts: Collection[bytes]) -> Iterato
     for path in evidence.open_files.saving:
         if path in evidence.listing and not (is_always_saving and path in drafts):
             yield Doubt(f"{user_path(path)} is open for writing", path)
-    has_moved_on = any(series.has_repeated for series in rhythm.pending_saves(evidence.open_files.streams))
+    has_moved_on = any(sequence.has_repeated for sequence in rhythm.pending_saves(evidence.open_files.streams))
     for doubt in half_saves.signs(evidence, drafts):
         # A directory is compared with its neighbour and not with the last snapshot, so each is a new doubt.
         is_directory = doubt.path in evidence.listing and evidence.listing[doubt.path].is_directory
-        is_recent = evidence.now < rhythm.changed[names.series_of(doubt.path)].settles_at + timing.LONGEST_QUIET_SECONDS
+        is_recent = (
+            evidence.now < rhythm.changed[names.sequence_of(doubt.path)].settles_at + timing.LONGEST_QUIET_SECONDS
+        )
         if doubt.is_certain or (is_recent and (is_directory or not has_moved_on)):
             yield doubt
 
@@ -89,18 +91,20 @@ def _killed_while_writing(evidence: SaveEvidence, end: ProcessEnd) -> Iterator[D
     listing, rhythm, stop = evidence.listing, evidence.rhythm, evidence.stop
     sizes = evidence.open_files.saving.items()
     left_open = [path for path, size in sizes if path in listing and listing[path].size == size]
-    has_continued = any(series.last > end.graceful_from + timing.MOMENT_SECONDS for series in rhythm.changed.values())
+    has_continued = any(
+        sequence.last > end.graceful_from + timing.MOMENT_SECONDS for sequence in rhythm.changed.values()
+    )
     if stop is not None and not has_continued:
         left_open += [path for path in stop.saving if path in listing]
     for path in left_open:
         yield Doubt(f"{user_path(path)} was still open for writing", path)
     ignored, recent = rhythm.status_files() | evidence.open_files.streams, list[bytes]()
     stopped_at = -math.inf if stop is None else stop.at
-    for series in rhythm.unsettled(end.at):
+    for sequence in rhythm.unsettled(end.at):
         was_closed = (
-            series.last < evidence.checked_scan_at or series.last <= stopped_at or series.last > end.graceful_from
+            sequence.last < evidence.checked_scan_at or sequence.last <= stopped_at or sequence.last > end.graceful_from
         )
-        if series.pattern not in ignored and not was_closed:
-            recent += sorted(series.paths)
+        if sequence.pattern not in ignored and not was_closed:
+            recent += sorted(sequence.paths)
     for path in half_saves.not_known_whole(evidence, recent):
         yield Doubt(f"it was killed just after a write to {user_path(path)}", path)

@@ -1,8 +1,8 @@
 """Distinguishes pauses between saves from pauses within a save, by when files change. Times are in seconds.
 
-A save is a burst of changes. It is over once each series of files (`names.series_of`) that it changed has been quiet
-for half of that series' longest recent pause. Each series has its own rhythm, so a status file that is rewritten ten
-times a second neither prevents snapshots nor makes a short pause between two checkpoint files look long.
+A save is a burst of changes. It is over once each sequence of files (`names.sequence_of`) that it changed has been
+quiet for half of that sequence's longest recent pause. Each sequence has its own rhythm, so a status file that is
+rewritten ten times a second neither prevents snapshots nor makes a short pause between two checkpoint files look long.
 """
 
 from __future__ import annotations
@@ -58,13 +58,13 @@ class FileSequence:
     rewrites: tuple[float, ...] = ()  # the pauses before the last rewrites of its only file
     snapshots: int = 0  # that found it changed
     saved_at: float = 0.0  # its last change before the last of those
-    partners: frozenset[bytes] = frozenset()  # the series that all of those found changed
+    partners: frozenset[bytes] = frozenset()  # the sequences that all of those found changed
     paths: set[bytes] = field(default_factory=set)  # that differ from the last snapshot
 
     @property
     def quiet(self) -> float:
-        """How long it must stay unchanged. This shrinks over time, because alternating series are never all quiet for
-        half of their pauses."""
+        """How long it must stay unchanged. This shrinks over time, because alternating sequences are never all quiet
+        for half of their pauses."""
         shortening = min(max(self.revisions - 1, 1), MOST_SHORTENING)
         return max(min(self.pause / 2, self.longest_quiet) / shortening, TICK_SECONDS)
 
@@ -103,69 +103,73 @@ class SaveRhythm:
     def __init__(self, started: float, *, is_followed: bool = False) -> None:
         self._started, self._longest_quiet = started, FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS
         self._least_quiet = FIRST_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS  # see `taken`
-        self._series: dict[bytes, FileSequence] = {}
-        self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a series last appeared
+        self._sequences: dict[bytes, FileSequence] = {}
+        self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a sequence last appeared
         self.changed: dict[bytes, FileSequence] = {}
         self._changed_since = started
 
     def paths(self) -> Iterator[bytes]:
         """The paths that differ from the last snapshot."""
-        return (path for series in self.changed.values() for path in series.paths)
+        return (path for sequence in self.changed.values() for path in sequence.paths)
 
     def saves(self) -> list[FileSequence]:
-        """The series of files that have ever changed, without status files if there are others."""
-        files = [series for series in self._series.values() if not series.is_directory]
-        return [series for series in files if not series.is_rapid] or files
+        """The sequences of files that have ever changed, without status files if there are others."""
+        files = [sequence for sequence in self._sequences.values() if not sequence.is_directory]
+        return [sequence for sequence in files if not sequence.is_rapid] or files
 
     def pending_saves(self, streams: Set[bytes]) -> list[FileSequence]:
-        """The changed series, without those that change all the time."""
-        return [series for series in self.changed.values() if not (series.is_rapid or series.pattern in streams)]
+        """The changed sequences, without those that change all the time."""
+        return [
+            sequence for sequence in self.changed.values() if not (sequence.is_rapid or sequence.pattern in streams)
+        ]
 
     def unsettled(self, at: float) -> list[FileSequence]:
-        return [series for series in self.changed.values() if series.settles_at > at]
+        return [sequence for sequence in self.changed.values() if sequence.settles_at > at]
 
     def is_settled(self, at: float, streams: Set[bytes] = frozenset()) -> bool:
         ignored = self.status_files() | streams
-        return all(series.pattern in ignored for series in self.unsettled(at))
+        return all(sequence.pattern in ignored for sequence in self.unsettled(at))
 
     def changed_at(self, path: bytes) -> float:
-        """When a file of its series last changed, if that was after the last snapshot."""
-        series = self.changed.get(names.series_of(path))
-        return -math.inf if series is None else series.last
+        """When a file of its sequence last changed, if that was after the last snapshot."""
+        sequence = self.changed.get(names.sequence_of(path))
+        return -math.inf if sequence is None else sequence.last
 
     def status_files(self) -> set[bytes]:
-        """The changed series that change rapidly beside a slower or rarer one, which is saved repeatedly or holds
+        """The changed sequences that change rapidly beside a slower or rarer one, which is saved repeatedly or holds
         weights. Otherwise a file that changes rapidly is part of a rapid save."""
-        files = (series for series in self._series.values() if not series.is_directory)
-        saved = [series for series in files if series.snapshots > 1 or names.may_be_weights(series.pattern)]
-        slowest = max((series.pause for series in saved), default=0.0)
-        most_saves = max((series.snapshots for series in saved if not series.is_rapid), default=math.inf)
-        rapid = (series for series in self.changed.values() if series.is_rapid)
-        return {series.pattern for series in rapid if series.pause < slowest / 2 or series.snapshots > most_saves}
+        files = (sequence for sequence in self._sequences.values() if not sequence.is_directory)
+        saved = [sequence for sequence in files if sequence.snapshots > 1 or names.may_be_weights(sequence.pattern)]
+        slowest = max((sequence.pause for sequence in saved), default=0.0)
+        most_saves = max((sequence.snapshots for sequence in saved if not sequence.is_rapid), default=math.inf)
+        rapid = (sequence for sequence in self.changed.values() if sequence.is_rapid)
+        return {
+            sequence.pattern for sequence in rapid if sequence.pause < slowest / 2 or sequence.snapshots > most_saves
+        }
 
     def has_changed(self, path: bytes) -> bool:
-        series = self.changed.get(names.series_of(path))
-        return series is not None and path in series.paths
+        sequence = self.changed.get(names.sequence_of(path))
+        return sequence is not None and path in sequence.paths
 
     def note(self, changes: Iterable[PathChange], *, looked: float, now: float, is_due: bool) -> None:
         """Records the changes since the scan at `looked`. `is_due` means that a snapshot is waiting."""
         grouped = defaultdict[bytes, list[PathChange]](list)
         for change in sorted(changes, key=lambda change: change.at):
-            grouped[names.series_of(change.path)].append(change)
+            grouped[names.sequence_of(change.path)].append(change)
         self._changed_since = self._changed_since if self.changed else now
         for pattern, some in grouped.items():
-            series = self._series.get(pattern) or self._add(pattern, some[0])
+            sequence = self._sequences.get(pattern) or self._add(pattern, some[0])
             # A file that changes in every scan may have changed many times, so only observed pauses count.
-            is_measured = looked - series.last >= now - looked
+            is_measured = looked - sequence.last >= now - looked
             for n, change in enumerate(some):
-                pause = change.at - series.last if n or is_measured else min(change.at, looked) - series.last
-                self._note(series, change, max(pause, 0.0), is_measured=is_measured)
-            self.changed[pattern] = series
+                pause = change.at - sequence.last if n or is_measured else min(change.at, looked) - sequence.last
+                self._note(sequence, change, max(pause, 0.0), is_measured=is_measured)
+            self.changed[pattern] = sequence
             if not is_due:
-                series.since = now
-            elif now - series.since >= series.patience:
-                series.pause, series.inner_pause, series.since = series.inner_pause, 0.0, now
-                series.revisions, series.has_repeated = series.revisions + 1, True
+                sequence.since = now
+            elif now - sequence.since >= sequence.patience:
+                sequence.pause, sequence.inner_pause, sequence.since = sequence.inner_pause, 0.0, now
+                sequence.revisions, sequence.has_repeated = sequence.revisions + 1, True
 
     def _add(self, pattern: bytes, change: PathChange) -> FileSequence:
         """The time before a first save includes the program's start, so half of it is taken as the pause. Where new
@@ -177,84 +181,86 @@ class SaveRhythm:
         if before is not None and (is_overdue or change.at - self._oldest_change(change.at) >= pause):
             pause = min(pause, change.at - before)
         self._newcomers[kind] = change.at
-        series = FileSequence(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
-        self._series[pattern] = series
-        series.paths.add(change.path)
-        return series
+        sequence = FileSequence(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
+        self._sequences[pattern] = sequence
+        sequence.paths.add(change.path)
+        return sequence
 
     def _oldest_change(self, default: float) -> float:
-        return next((series.last for series in self.changed.values()), default)
+        return next((sequence.last for sequence in self.changed.values()), default)
 
     @staticmethod
-    def _note(series: FileSequence, change: PathChange, pause: float, *, is_measured: bool) -> None:
-        if not series.paths:
-            series.pause, series.inner_pause, series.since = pause, 0.0, change.at
+    def _note(sequence: FileSequence, change: PathChange, pause: float, *, is_measured: bool) -> None:
+        if not sequence.paths:
+            sequence.pause, sequence.inner_pause, sequence.since = pause, 0.0, change.at
         else:
-            series.pause, series.inner_pause = max(series.pause, pause), max(series.inner_pause, pause)
-            if (change.is_repeat and is_measured) or (pause > SHORT_SAVE_SECONDS and series.is_next(change.path)):
-                series.pause, series.has_repeated = series.inner_pause, True
+            sequence.pause, sequence.inner_pause = max(sequence.pause, pause), max(sequence.inner_pause, pause)
+            if (change.is_repeat and is_measured) or (pause > SHORT_SAVE_SECONDS and sequence.is_next(change.path)):
+                sequence.pause, sequence.has_repeated = sequence.inner_pause, True
         # A status file pauses during each save of the weights. That one long pause is not its rhythm.
-        is_rewrite = change.is_repeat and is_measured and len(series.paths) == 1 and change.path in series.paths
-        series.rewrites = (*series.rewrites[1 - REWRITES :], pause) if is_rewrite else ()
-        if len(series.rewrites) == REWRITES and not names.may_be_weights(series.pattern):
-            series.pause = series.inner_pause = max(series.rewrites)
-        series.last = max(series.last, change.at)
-        series.paths.add(change.path)
+        is_rewrite = change.is_repeat and is_measured and len(sequence.paths) == 1 and change.path in sequence.paths
+        sequence.rewrites = (*sequence.rewrites[1 - REWRITES :], pause) if is_rewrite else ()
+        if len(sequence.rewrites) == REWRITES and not names.may_be_weights(sequence.pattern):
+            sequence.pause = sequence.inner_pause = max(sequence.rewrites)
+        sequence.last = max(sequence.last, change.at)
+        sequence.paths.add(change.path)
 
     def forget(self, path: bytes) -> None:
         """Discards the change of a path that turned out to be a temporary file or a log."""
-        pattern = names.series_of(path)
-        if (series := self.changed.get(pattern)) is not None:
-            series.paths.discard(path)
-            if not series.paths:
+        pattern = names.sequence_of(path)
+        if (sequence := self.changed.get(pattern)) is not None:
+            sequence.paths.discard(path)
+            if not sequence.paths:
                 del self.changed[pattern]
-                if not series.snapshots:
-                    del self._series[pattern]
+                if not sequence.snapshots:
+                    del self._sequences[pattern]
 
     def touch(self, paths: Iterable[bytes], now: float) -> None:
         """Notes a step of a save that has changed nothing."""
         for path in paths:
-            if (series := self.changed.get(names.series_of(path))) is not None:
-                series.last = now
+            if (sequence := self.changed.get(names.sequence_of(path))) is not None:
+                sequence.last = now
 
     def missing_partner(
         self, streams: Set[bytes] = frozenset(), *, after_crash: bool
     ) -> tuple[FileSequence, bytes] | None:
-        """A series that has changed, and one that has not although it always changed with it, like the optimizer's
+        """A sequence that has changed, and one that has not although it always changed with it, like the optimizer's
         state with the model's."""
         ignored = self.status_files() | streams
-        files = [series for series in self.changed.values() if not (series.is_directory or series.pattern in ignored)]
-        files.sort(key=lambda series: series.last)
-        for series in {(series.partners, series.pattern.count(b"best")): series for series in files}.values():
-            for partner in series.partners - ignored:
+        files = [
+            sequence for sequence in self.changed.values() if not (sequence.is_directory or sequence.pattern in ignored)
+        ]
+        files.sort(key=lambda sequence: sequence.last)
+        for sequence in {(sequence.partners, sequence.pattern.count(b"best")): sequence for sequence in files}.values():
+            for partner in sequence.partners - ignored:
                 other = self.changed.get(partner)
-                is_missing = other is None or other.last < series.last - series.pause / 2
-                if is_missing and self._belong_together(series, partner, after_crash=after_crash):
-                    return series, partner
+                is_missing = other is None or other.last < sequence.last - sequence.pause / 2
+                if is_missing and self._belong_together(sequence, partner, after_crash=after_crash):
+                    return sequence, partner
         return None
 
-    def _belong_together(self, series: FileSequence, partner: bytes, *, after_crash: bool) -> bool:
+    def _belong_together(self, sequence: FileSequence, partner: bytes, *, after_crash: bool) -> bool:
         """A best model has a rhythm of its own. A partner from only one snapshot must have followed closely."""
-        if partner.count(b"best") != series.pattern.count(b"best"):
+        if partner.count(b"best") != sequence.pattern.count(b"best"):
             return False
-        is_alike = after_crash and names.suffix(partner) == names.suffix(series.pattern)
-        delay = self._series[partner].saved_at - series.saved_at if partner in self._series else 0.0
-        return series.snapshots > 1 or is_alike or 0 < delay < series.quiet
+        is_alike = after_crash and names.suffix(partner) == names.suffix(sequence.pattern)
+        delay = self._sequences[partner].saved_at - sequence.saved_at if partner in self._sequences else 0.0
+        return sequence.snapshots > 1 or is_alike or 0 < delay < sequence.quiet
 
     def taken(self) -> None:
         """A followed job's next saves are awaited for twice the longest pause that was seen within a snapshot."""
-        saves = [series for series in self.changed.values() if not series.is_rapid]
-        gaps = [later - earlier for earlier, later in pairwise(sorted(series.last for series in saves))]
+        saves = [sequence for sequence in self.changed.values() if not sequence.is_rapid]
+        gaps = [later - earlier for earlier, later in pairwise(sorted(sequence.last for sequence in saves))]
         self._least_quiet = max(
             [self._least_quiet, *(2 * gap for gap in (*gaps, *(save.inner_pause for save in saves)))]
         )
-        together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)
-        shared: dict[frozenset[bytes], frozenset[bytes]] = {}  # thousands of series may have the same partners
-        for series in self.changed.values():
-            if series.partners not in shared:
-                shared[series.partners] = series.partners & together
-            series.partners = shared[series.partners] if series.snapshots else together
-            series.snapshots, series.saved_at = series.snapshots + 1, series.last
-            series.paths, series.revisions, series.has_repeated = set(), 0, False
-            series.longest_quiet = min(self._least_quiet, self._longest_quiet)
+        together = frozenset(pattern for pattern, sequence in self.changed.items() if not sequence.is_directory)
+        shared: dict[frozenset[bytes], frozenset[bytes]] = {}  # thousands of sequences may have the same partners
+        for sequence in self.changed.values():
+            if sequence.partners not in shared:
+                shared[sequence.partners] = sequence.partners & together
+            sequence.partners = shared[sequence.partners] if sequence.snapshots else together
+            sequence.snapshots, sequence.saved_at = sequence.snapshots + 1, sequence.last
+            sequence.paths, sequence.revisions, sequence.has_repeated = set(), 0, False
+            sequence.longest_quiet = min(self._least_quiet, self._longest_quiet)
         self.changed = {}

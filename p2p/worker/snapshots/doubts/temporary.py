@@ -68,7 +68,7 @@ def _is_in_use(evidence: SaveEvidence, path: bytes, files: Collection[bytes], ha
         return is_saved_again or growth.is_log(path) or evidence.open_files.is_stream(path)
     whole = (file for file in files if not names.is_shard(file))
     saves = [file for file in whole if growth.is_repeated(file) or names.is_checkpoint(names.name_of(file))]
-    has_several_saves = len(set(map(names.series_of, saves))) < len(saves) and not has_target
+    has_several_saves = len(set(map(names.sequence_of, saves))) < len(saves) and not has_target
     return has_several_saves or any(map(growth.is_rewritten, files))
 
 
@@ -91,5 +91,5 @@ def _is_rotated_save(evidence: SaveEvidence, path: bytes, files: Collection[byte
 
 def _is_only_one(path: bytes, others: Collection[bytes]) -> bool:
     """A lone ``step-1.tmp`` may be the draft of a first save. Beside ``step-2.tmp``, that is how saves are named."""
-    series = names.series_of(path)
-    return not any(other != path and names.series_of(other) == series for other in others)
+    sequence = names.sequence_of(path)
+    return not any(other != path and names.sequence_of(other) == sequence for other in others)

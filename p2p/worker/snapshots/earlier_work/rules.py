@@ -135,18 +135,18 @@ class Attempt:
 
     def _has_further_items(self, old: Restored) -> bool:
         """The end of a list may rightly be short, as the last shard of a data set is."""
-        place, series = _type_in_folder(old.path), names.series_of(old.path)
-        return any(_type_in_folder(path) == place or names.series_of(path) == series for path in self.created)
+        place, sequence = _type_in_folder(old.path), names.sequence_of(old.path)
+        return any(_type_in_folder(path) == place or names.sequence_of(path) == sequence for path in self.created)
 
     def other_items(self, item: Restored) -> dict[bytes, bool]:
         """The files of the same list, each with whether it is known to be finished. There are none if the list was made
         again in another folder."""
         paths = {*self.created, *(old.path for old in self.restored)} - {item.path}
-        place, series = _type_in_folder(item.path), names.series_of(item.path)
-        in_series = [path for path in paths if names.series_of(path) == series]
-        if 0 < sum(names.name_of(path) == names.name_of(item.path) for path in in_series) < len(in_series):
+        place, sequence = _type_in_folder(item.path), names.sequence_of(item.path)
+        in_sequence = [path for path in paths if names.sequence_of(path) == sequence]
+        if 0 < sum(names.name_of(path) == names.name_of(item.path) for path in in_sequence) < len(in_sequence):
             return {}
-        others = in_series or [path for path in paths if _type_in_folder(path) == place]
+        others = in_sequence or [path for path in paths if _type_in_folder(path) == place]
         skipped = {old.path for old in self.skipped_items}
         return {path: path not in skipped for path in others}
 
@@ -195,7 +195,7 @@ class Attempt:
         return not self._is_superseded(old)
 
     def _is_superseded(self, old: Restored) -> bool:
-        """Whether the program opens a file with a new name at each start. One that writes a series of shards skips
+        """Whether the program opens a file with a new name at each start. One that writes a sequence of shards skips
         the half-written one instead."""
         successors = self._successors(old)
         if not successors or old.file.sign is Sign.APPENDING:
@@ -209,9 +209,9 @@ class Attempt:
         alike = self._created_by_kind.get(_kind(old.path), [])
         if old.was_read is False:
             return alike
-        in_series = names.series_of(old.path)
+        in_sequence = names.sequence_of(old.path)
         is_other = {path: self.created[path].content != old.version.content for path in alike}
-        return [path for path in alike if is_other[path] or names.series_of(path) == in_series]
+        return [path for path in alike if is_other[path] or names.sequence_of(path) == in_sequence]
 
     @cached_property
     def _created_by_kind(self) -> Mapping[bytes, list[bytes]]:
@@ -263,7 +263,7 @@ def left_to_lower_ranks(own: Sequence[WrittenFile], lower: Sequence[WrittenFile]
 
 
 def _kind(path: bytes) -> bytes:
-    return names.series_of(names.name_of(path))
+    return names.sequence_of(names.name_of(path))
 
 
 def _type_in_folder(path: bytes) -> tuple[bytes, bytes]:

@@ -97,7 +97,7 @@ class ResumeChecks:
             versions = check.files.versions
             restored_from = job.spec.snapshots[0]["attempt"] if job.spec.snapshots else 0
             paths = [version.path for version in versions]
-            is_training = bool(job.spec.resume_with) or metrics.has_series(contents)
+            is_training = bool(job.spec.resume_with) or metrics.has_several_values(contents)
             has_checkpoint = roles.has_checkpoint(paths, is_training=is_training)
             option = advice.suggest(job.spec, paths, check.present) if has_checkpoint else ""
             check.details = ResumeWarningDetails(restored_from, option, has_checkpoint=has_checkpoint)

@@ -51,7 +51,8 @@ class EarlierSaves:
 
     def starts_again(self, path: bytes) -> bool:
         """Whether a new file is a checkpoint in the folder of a new run, or has a lower number than an earlier one. A
-        program that only skips the files that exist reads none of them either, but its new files continue a series."""
+        program that only skips the files that exist reads none of them either, but its new files continue a
+        sequence."""
         alike = self._by_name.get(_name_pattern(path))
         if not alike or not _is_save(path):
             return False
@@ -64,8 +65,8 @@ class EarlierSaves:
             return True
         if new != path and _is_counter(name_of(path)):
             return _numbers(name_of(path)) < max(_numbers(name_of(other)) for other in alike)
-        series = names.series_of(path)
-        earlier = (_numbers(other) for other in alike if names.series_of(other) == series)
+        sequence = names.sequence_of(path)
+        earlier = (_numbers(other) for other in alike if names.sequence_of(other) == sequence)
         return _is_counter(name_of(new)) and _numbers(path) < max(earlier, default=[])
 
 
@@ -74,7 +75,7 @@ def _is_save(path: bytes) -> bool:
 
 
 def _name_pattern(path: bytes) -> bytes:
-    return names.series_of(_VERSION.sub(b"", name_of(path)))
+    return names.sequence_of(_VERSION.sub(b"", name_of(path)))
 
 
 def _numbers(path: bytes) -> list[int]:

@@ -25,7 +25,7 @@ from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import (
     CHECKPOINTS,
     DECLARED,
-    HISTORY,
+    METRIC_VALUES,
     OUTPUTS,
     RECEIVED,
     UNRETURNED,
@@ -221,9 +221,9 @@ class SnapshotContents:
     def checkpoints(self) -> Tree:
         return self.in_checkpoint_dir.tree
 
-    def whole(self, history: bytes = b"") -> Tree:
-        """All places under their prefixes, the manifest, and the history of the job's metrics."""
-        added = {manifest.PATH: self._manifest().packed(), HISTORY: history}
+    def whole(self, metric_values: bytes = b"") -> Tree:
+        """All places under their prefixes, the manifest, and the values of the job's metrics."""
+        added = {manifest.PATH: self._manifest().packed(), METRIC_VALUES: metric_values}
         added[project_manifest.PATH] = b"" if self.project is None else self._packed(self.project)
         above_earlier = set(map(parent_of, self.earlier))
         entries = [entry for _, entry in self.earlier.values()]

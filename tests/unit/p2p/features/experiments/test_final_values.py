@@ -88,8 +88,8 @@ def test_later_report_replaces_one_without_a_number(node):  # noqa: F811
 def test_value_of_an_earlier_attempt_does_not_count(node, reports_again):  # noqa: F811
     job = node.start()
     node.write("reports.jsonl", GOOD)
-    stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).history
-    metric_files.record_start(node.start(attempt=2), Contents(history=stored))
+    stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).metric_values
+    metric_files.record_start(node.start(attempt=2), Contents(metric_values=stored))
     if reports_again:
         node.write("reports.jsonl", '{"step": 50, "win": 0.8}\n')
         assert unmet(node) == []

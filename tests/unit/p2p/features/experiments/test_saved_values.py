@@ -40,7 +40,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
         earlier, job = job, node.start(attempt=attempt, metrics=patterns(source))
         if earlier is not None:
             shutil.copytree(earlier.outputs_folder, job.outputs_folder, dirs_exist_ok=True)
-        metric_files.record_start(job, Contents(history=stored))
+        metric_files.record_start(job, Contents(metric_values=stored))
         job.resumption.has_read_restored = attempt > 1
         trainer = Trainer(source, values, *style, out=job.outputs_folder, job_dir=job.folder)
         trainer.print = lambda line: node.print(f"{line}\n")
@@ -51,7 +51,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
                 node.watch = metric_watch.MetricWatch(node.allocations, node, 1)  # the node restarts
             if position >= stop:
                 break
-        stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).history
+        stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).metric_values
         samples.append(progress_log.read(job.folder).samples if rng.random() < 0.5 else [])
     assert node.values("val") == values
     summary = node.end()[0]["val"]
@@ -143,7 +143,7 @@ def test_attempt_that_resumes_without_a_snapshot_is_complete_only_with_the_earli
 def test_best_model_that_is_replaced_without_an_improvement_is_reported(node, value, model, is_lost):  # noqa: F811
     job, contents = (
         node.start(attempt=2, metrics={"val": r"val (\S+)"}),
-        Contents(history=saved_values.packed({"val": saved([5, 1])})),
+        Contents(metric_values=saved_values.packed({"val": saved([5, 1])})),
     )
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
@@ -162,15 +162,15 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
     """The training loss improves all the time."""
     patterns = {"val": r"val (\S+)", "loss": r"loss (\S+)"}
     job = node.start(attempt=2, metrics=patterns)
-    contents = Contents(history=saved_values.packed({"val": saved([5, 1]), "loss": saved([9, 8])}))
+    contents = Contents(metric_values=saved_values.packed({"val": saved([5, 1]), "loss": saved([9, 8])}))
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
     job.resumption.has_read_restored = True
     node.print("val 3\nloss 7\n")
     node.write("outputs/best.keras", "worse")
-    stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).history
+    stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).metric_values
     job = node.start(attempt=3, metrics=patterns)
-    metric_files.record_start(job, Contents(history=stored))
+    metric_files.record_start(job, Contents(metric_values=stored))
     job.resumption.has_read_restored = True
     node.print(later)
     warnings = node.watch.finish(job, math.inf, completed=True).warnings
@@ -182,7 +182,7 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
 def test_guessed_direction_does_not_fail_a_job(node, name, fails):  # noqa: F811
     """The values rose before the interruption, but the program may be looking for the lowest."""
     job = node.start(attempt=2, metrics={name: r"val (\S+)"})
-    contents = Contents(history=saved_values.packed({name: saved([2, 5])}))
+    contents = Contents(metric_values=saved_values.packed({name: saved([2, 5])}))
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
     job.resumption.has_read_restored = True
@@ -195,7 +195,7 @@ def test_guessed_direction_does_not_fail_a_job(node, name, fails):  # noqa: F811
 def test_program_that_keeps_its_best_model_at_first_has_not_forgotten_it(node, before, fails):  # noqa: F811
     """It may choose by a metric that the node does not know, or remove the optimizer from that file at its end."""
     job = node.start(attempt=2, metrics={"val": r"val (\S+)"})
-    contents = Contents(history=saved_values.packed({"val": saved([5, 1])}))
+    contents = Contents(metric_values=saved_values.packed({"val": saved([5, 1])}))
 
     def save(name, content, minutes):
         node.write(path := f"outputs/{name}", content)
@@ -259,7 +259,7 @@ def test_summary_says_that_the_last_values_were_not_read(node, monkeypatch):  # 
 )
 def test_without_a_metric_a_best_model_is_reported_if_the_first_save_replaces_it(node, restored, saves, is_warned):  # noqa: F811
     """Each word is a save. They are a minute apart, and a snapshot follows each."""
-    job, contents = node.start(attempt=3, snapshots=[{"attempt": 1}]), Contents(history=saved_values.packed({}))
+    job, contents = node.start(attempt=3, snapshots=[{"attempt": 1}]), Contents(metric_values=saved_values.packed({}))
 
     def save(files, minutes):
         for name in files.split("+"):

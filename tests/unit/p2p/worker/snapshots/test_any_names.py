@@ -49,10 +49,10 @@ class Names:
         return path if path in (*LOGS, CHATTER) else "/".join([self.top, *map(self._name, path.split("/"))])
 
     def _name(self, name):
-        series = re.sub(r"-?\d+", "#", name)
-        if series not in self._new:
-            self._new[series] = self._stems.pop(), self._dice.choice(SUFFIXES)
-        stem, suffix = self._new[series]
+        sequence = re.sub(r"-?\d+", "#", name)
+        if sequence not in self._new:
+            self._new[sequence] = self._stems.pop(), self._dice.choice(SUFFIXES)
+        stem, suffix = self._new[sequence]
         return "-".join([stem, *re.findall(r"\d+", name)]) + suffix
 
 

@@ -60,9 +60,9 @@ def _by_path(random, answers):
     return cache(lambda path: Random(f"{salt} {path}").choice(answers))
 
 
-def _series(random):
-    """Puts a path into its real series, into one of its own, or into that of its whole folder."""
-    choose = _by_path(random, [names.series_of, bytes, lambda path: names.parent_of(path) + b"/#"])
+def _sequences(random):
+    """Puts a path into its real sequence, into one of its own, or into that of its whole folder."""
+    choose = _by_path(random, [names.sequence_of, bytes, lambda path: names.parent_of(path) + b"/#"])
     return lambda path: choose(path)(path)
 
 
@@ -88,7 +88,7 @@ def _replace_everywhere(monkeypatch, replacements):
 def randomize_classifiers(monkeypatch, random):
     """Everything that the node concludes from a file's name, format or earlier behaviour."""
     others = [
-        (names.series_of, _series(random)),
+        (names.sequence_of, _sequences(random)),
         (formats.stays_open, _coin(random)),
         (formats.is_whole, lambda *arguments: random.choice([True, False, None])),
     ]
