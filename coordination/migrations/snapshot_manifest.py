@@ -1,4 +1,4 @@
-"""The manifest of a snapshot (`p2p.worker.snapshots.manifest`). Releases before 0.7.0 wrote only its first items."""
+"""The manifest of a snapshot (`p2p.snapshots.manifest`). Releases before 0.7.0 wrote only its first items."""
 
 from __future__ import annotations
 

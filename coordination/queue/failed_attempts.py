@@ -1,6 +1,6 @@
 """The earlier attempts of a job that ended with the program's own error, for its next claim. Changes no table.
 
-The next attempt must continue their files (`p2p.worker.snapshots.earlier_work`).
+The next attempt must continue their files (`p2p.snapshots.earlier_work`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A job's retry policy, and what its newest attempt has done, for `coordination.leader.retrying.retry_decision`.
 
-The node reports what it has observed (`p2p.worker.snapshots.progress`), and which files it takes for checkpoints
-(`p2p.worker.snapshots.new_work`). A changed ``checkpoint.json`` counts as both.
+The node reports what it has observed (`p2p.snapshots.new_work`), and which files it takes for checkpoints
+(`p2p.snapshots.new_work`). A changed ``checkpoint.json`` counts as both.
 """
 
 from __future__ import annotations

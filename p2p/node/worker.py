@@ -25,6 +25,8 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.status.node_info import Hardware
 from p2p.node.parts import NodeParts, log
 from p2p.runner.client import RunnerClient
+from p2p.snapshots.pausing import Pauser
+from p2p.snapshots.received import ReceivedPieces
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.credentials.job_secrets import JobSecrets
@@ -54,8 +56,6 @@ from p2p.worker.outputs.undeclared import UndeclaredFiles
 from p2p.worker.prefetching.next_versions import NextVersions
 from p2p.worker.prefetching.prefetch import Prefetcher
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.pausing import Pauser
-from p2p.worker.snapshots.received import ReceivedPieces
 from p2p.worker.to_leader.capacity import NodeSite
 
 

@@ -23,11 +23,11 @@ from coordination.jobs.experiments import metric_summary
 from coordination.jobs.experiments.metric_summary import Extent, FinalValue
 from coordination.queue.commands import SETUP_FAILED
 from coordination.reads.experiments.metrics import result_numbers
+from p2p.snapshots.received import ReceivedPieces
 from p2p.transfer.tree import Tree
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.snapshots.metrics import SnapshotMetrics
-from p2p.worker.snapshots.received import ReceivedPieces
 
 
 class CannotStart(Exception):

@@ -13,10 +13,10 @@ from pytest import MonkeyPatch
 from p2p.runner.address import PAUSE_SOCKET_NAME, connect_to
 from p2p.runner.linux.processes import read_stat, tracer_of
 from p2p.runner.pauses.holder import PauseHolder
+from p2p.snapshots import pausing
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots import pausing
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 

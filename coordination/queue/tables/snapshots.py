@@ -41,10 +41,10 @@ class Snapshot(NamedTuple):
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
     work. That is a guess, which ranks snapshots and estimates the work at risk. Retries depend on three observations
     instead: the attempt `was_restored` with files that an earlier one wrote, it `has_changed` a file, and it
-    `has_advanced` from such a file (`p2p.worker.snapshots.progress`).
+    `has_advanced` from such a file (`p2p.snapshots.new_work`).
 
     `has_project` means that `whole` also serves as the project tree (docs/internals/files.md). `followed` has
-    a tree for each folder that other components follow (`p2p.worker.snapshots.followed`).
+    a tree for each folder that other components follow (`p2p.snapshots.followed`).
 
     `doubt` says why the program may have been in the middle of a save, and is empty if nothing suggests that. A
     snapshot `is_overdue` if the doubts had lasted until the job's deadline. It `has_state` unless the job has only

@@ -1,6 +1,6 @@
 """Finds the files with which the copies of a component continue. Only the first component's are in the project.
 
-The other half is `p2p.worker.snapshots.restoring.continuing`.
+The other half is `p2p.snapshots.continuing`.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The working directory stands for the image's WORKDIR, or for a `cwd` in the image, and gets the image's files wherever
 the job has none of its own. Absolute outputs get copies of their parents. So do the home and the volumes of the image,
-if the job's user could not write to them. `p2p.worker.workspace.image_layout` has the places of the copies.
+if the job's user could not write to them. `p2p.job_folder.image_layout` has the places of the copies.
 
 ``/`` cannot be mounted. If the working directory stands for it, the job starts at the node's path of that directory.
 """
@@ -24,11 +24,11 @@ from p2p.features.containers.in_image.export import ExportRequest
 from p2p.features.containers.job_copies import Unfit
 from p2p.features.containers.launch import Image, image_of
 from p2p.features.containers.pulls import IMAGE_MISSING
+from p2p.job_folder import image_layout
 from p2p.system.job_user import JobUser
 from p2p.system.tasks import in_thread
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import AttemptHook, CannotStart
-from p2p.worker.workspace import image_layout
 
 MOST_CONFIGS = 256
 

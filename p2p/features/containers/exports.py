@@ -24,12 +24,12 @@ from p2p.features.containers.in_image import export
 from p2p.features.containers.in_image.export import ExportRequest, ImageDirectory
 from p2p.features.containers.launch import Image
 from p2p.filestore.fetching.shared_work import SharedWork
+from p2p.job_folder.small_files import read_end
 from p2p.runner.linux.processes import boot_id
 from p2p.system.job_user import JobUser, acting
 from p2p.system.tasks import in_thread
 from p2p.transfer.durable import delete
 from p2p.worker import side_process
-from p2p.worker.reports.small_files import read_end
 
 FOLDER, DRAFTS = "image-files", "image-drafts"  # in the storage of jobs; only the node can enter the second
 FILES, FOUND = "files", "found.json"  # in an entry

@@ -15,6 +15,8 @@ from coordination.queue.commands import SETUP_FAILED
 from coordination.wording import size_of
 from p2p.features.containers.applied import AppliedImage
 from p2p.features.containers.engines import ContainerMount
+from p2p.job_folder import image_layout
+from p2p.job_folder.folder_scan import ENVIRONMENT_MARKS, Stamp
 from p2p.runner.containers.unkept import SYSTEM
 from p2p.system.job_user import acting
 from p2p.system.syscalls import copy_range
@@ -22,9 +24,7 @@ from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES, copy_data, may_have_holes
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, Stamp
 from p2p.worker.hooks import CannotStart
-from p2p.worker.workspace import image_layout
 
 LARGE_BYTES = 1 << 30  # copying this much for a job causes a warning
 PACKAGES_AND_CACHES = (b"site-packages", b".cache")

@@ -18,13 +18,13 @@ from p2p.features.containers import confined, node_python
 from p2p.features.containers.applied import AppliedImage
 from p2p.features.containers.engines import APPTAINER, ContainerMount, ContainerSpec, Engine
 from p2p.features.containers.node_python import NodePython
+from p2p.job_folder.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.job_folder.image_layout import USER_BASE, program_folder
 from p2p.runner.containers import hub_home, init, keeper, mount_points, record
 from p2p.runner.containers.keeper import ContainerPlan
 from p2p.startup import import_path
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.worker.inputs import hub_caches
-from p2p.worker.workspace.image_layout import USER_BASE, program_folder
 
 LEFTOVER_SECONDS = 5.0  # as in the runner
 # The runner enforces a job's memory limit. The engine's limit is this much higher, and catches what polling misses.

@@ -24,6 +24,7 @@ from p2p.features.environments.result import WARNINGS
 from p2p.features.environments.scratch import Scratch, shared_variables
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.unpack import fill
+from p2p.job_folder.small_files import last_bytes, opened, write_new
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.transfer.durable import delete
@@ -33,7 +34,6 @@ from p2p.worker import side_process
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
 from p2p.worker.inputs import env_files
-from p2p.worker.reports.small_files import last_bytes, opened, write_new
 
 FOLDERS, OPENED, COMPILED = "folders", "opened", "compiled"
 ACTIVATION_BYTES = 16 << 20

@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 from p2p.features.environments import locks
 from p2p.features.environments.result import MANIFEST, WARNINGS, BuildManifest, BuildResult
+from p2p.job_folder.small_files import last_bytes, write_new
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import DIGEST_BYTES, count_chunks
 from p2p.transfer.sending.scan import all_files, leads_out, scan
 from p2p.transfer.tree import Entry, Tree, tree_of
-from p2p.worker.reports.small_files import last_bytes, write_new
 
 _MARKS = (b"/pyvenv.cfg", b"/conda-meta/history")
 _SMALL_BYTES = 1 << 20

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from p2p.features.environments.result import BuildResult
-from p2p.worker.folders import job_moves
+from p2p.job_folder import job_moves
 
 _CACHE = b"__pycache__/"
 _OWN_NAME = re.compile(rb"(.+)\.[a-z]+-?\d+(\.opt-\d)?\.pyc")  # pytest and others add a tag to code that they rewrite

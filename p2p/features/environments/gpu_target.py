@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from coordination.scheduling.fit import GpuOffer
+from p2p.job_folder.small_files import read_end
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.reports.small_files import read_end
 
 ANY = "any"  # the target of a result for which nothing was built from source
 METADATA_BYTES = 4 << 20

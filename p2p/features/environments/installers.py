@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from p2p.filestore.storing.job_storage import BUILD_CACHES, BUILD_CACHES_LOCK
+from p2p.job_folder.small_files import read_end, write_new
 from p2p.system import locks
 from p2p.system.packages import pip_config
 from p2p.system.packages.pip_config import FILE_VARIABLE
@@ -23,7 +24,6 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.launch import user_processes
 from p2p.worker.machine import job_environment
 from p2p.worker.machine.job_environment import UV_CACHE
-from p2p.worker.reports.small_files import read_end, write_new
 
 _FROM_PIP = {  # pip's option -> uv's variables, of which the first is set, and the separator of its values
     "index-url": (("UV_INDEX_URL", "UV_DEFAULT_INDEX"), " "),

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from p2p.features.containers.launch import side_command
+from p2p.job_folder.small_files import last_bytes
 from p2p.runner import line_buffering
 from p2p.runner.leftovers.record import STOPPED
 from p2p.worker import side_process, uv_guard
@@ -15,7 +16,6 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
 from p2p.worker.folders import overlays
 from p2p.worker.launch import confined_launches, user_processes
-from p2p.worker.reports.small_files import last_bytes
 
 LOG = "log"
 # A build's path is replaced by a job's in binary files too, so it must be at least as long. With this width, the first

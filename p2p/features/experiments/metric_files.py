@@ -15,13 +15,13 @@ import msgpack
 from p2p.features.experiments.metrics import best_files, file_sources, saved_values
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
+from p2p.job_folder.folder_scan import UNKNOWN, Stamp, read_manifest, walk
+from p2p.snapshots import names
+from p2p.snapshots.listing.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces, list_place
+from p2p.snapshots.restored import Contents
 from p2p.system.job_user import acting
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.outputs import changes
-from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces, list_place
-from p2p.worker.snapshots.restore import Contents
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
 INHERITED = "metrics.inherited"  # likewise: the history of its snapshot, and checksums of what was restored

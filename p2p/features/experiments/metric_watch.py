@@ -30,20 +30,20 @@ from p2p.features.experiments.metrics.collector import MetricCollector
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.points import Point
+from p2p.job_folder.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.job_folder.small_files import names_in
 from p2p.runner.confinement.behalf import thread_time
+from p2p.snapshots.listing.places import Listing
+from p2p.snapshots.restored import Contents
+from p2p.snapshots.trees import Metrics
 from p2p.system.job_user import acting
 from p2p.system.tasks import run_periodically
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.worker.hooks import NOTHING, AttemptHook, CollectedMetrics, MetricReader
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.reports.pace import ReportRate
-from p2p.worker.reports.small_files import names_in
-from p2p.worker.snapshots.metrics import Metrics
-from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.restore import Contents
 
 log = logging.getLogger(__name__)
 

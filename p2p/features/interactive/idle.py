@@ -19,13 +19,13 @@ from coordination.causes import IDLE
 from coordination.leader.term.leases import StopNotice
 from coordination.wording import span
 from p2p.features.interactive.in_job.entry import INPUT_FILE
+from p2p.job_folder.folder_layout import IDLE_WARNING
 from p2p.runner.client import ActivitySample
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.system.job_user import acting
 from p2p.system.tasks import wait_for_event
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.folders.folder_layout import IDLE_WARNING
 from p2p.worker.gpu.devices import IDLE_BELOW
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.to_leader.activity import gpu_use_of

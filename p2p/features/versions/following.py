@@ -26,12 +26,13 @@ from coordination.jobs.values import choices
 from coordination.leader.versions.live_files import WindowNews
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
+from p2p.job_folder import job_moves
+from p2p.job_folder.folder_layout import FOLLOW
+from p2p.snapshots.writers import JobWriters
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
-from p2p.worker.folders import job_moves
-from p2p.worker.folders.folder_layout import FOLLOW
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.inputs import input_times
 from p2p.worker.inputs.input_paths import PathBlocked
@@ -39,7 +40,6 @@ from p2p.worker.inputs.window_copies import InputWindow, version_folder
 from p2p.worker.inputs.windows import Windows
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
 

@@ -23,16 +23,16 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.runner.linux.processes import signal_exactly
+from p2p.snapshots.instant import Postponed
+from p2p.snapshots.listing.places import DeclaredOutputs
+from p2p.snapshots.storing.files import ChangedSinceListing
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import BadTree
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.snapshots.instant.subject import Postponed
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.places import DeclaredOutputs
-from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 log = logging.getLogger(__name__)
 
@@ -145,7 +145,7 @@ class _Publisher:
     async def _open(self) -> ServiceSaves:
         if self._saves is None:
             history = await self._leader.published_paths(self._files.node, *self._job.key)
-            parts = await self._snapshots.observe(DeclaredOutputs(self._job))
+            parts = await self._snapshots.observe(self._job, DeclaredOutputs(self._job))
             self._saves = await self._files.run(ServiceSaves, *parts, history)
         return self._saves
 

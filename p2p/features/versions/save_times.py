@@ -12,8 +12,8 @@ from collections import Counter, deque
 from collections.abc import Set
 from dataclasses import dataclass, field
 
-from p2p.worker.snapshots import names, timing
-from p2p.worker.snapshots.doubts.open_files import is_model
+from p2p.snapshots import names, timing
+from p2p.snapshots.doubts.open_files import is_model
 
 SCAN_SECONDS = 0.25
 LEAST_REST_SECONDS = 1.0  # a program that fails in the middle of a save has usually exited by then

@@ -19,18 +19,17 @@ from coordination.jobs.values.output_paths import has_wildcard
 from coordination.queue.commands import SavedPath
 from coordination.queue.versions.published_paths import History
 from p2p.features.versions.save_times import LEAST_REST_SECONDS, SCAN_SECONDS, Habits, Save
+from p2p.job_folder.folder_scan import Stamp
+from p2p.snapshots import names, published, timing
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.followed import InheritedFiles
+from p2p.snapshots.instant import CaptureSubject, Instants, Pieces
+from p2p.snapshots.listing.places import DECLARED, Listing, user_path
+from p2p.snapshots.storing.files import ChangedSinceListing, SnapshotContents
+from p2p.snapshots.storing.into_store import Capture
+from p2p.snapshots.writers import JobWriters
 from p2p.transfer.durable import delete
-from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.outputs import output_times
-from p2p.worker.snapshots import names, published, timing
-from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.snapshots.followed import InheritedFiles
-from p2p.worker.snapshots.instant.subject import CaptureSubject, Pieces
-from p2p.worker.snapshots.instant.tries import Instants
-from p2p.worker.snapshots.places import DECLARED, Listing, user_path
-from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
-from p2p.worker.snapshots.writers import JobWriters
 
 MOST_AT_ONCE = 50
 PAUSE_SHARE = 0.05

@@ -45,7 +45,7 @@ FUTILE_SHARE = 0.05  # of the time is spent on trying again, while not enough ro
 
 
 class Tenant(Protocol):
-    """A running attempt (`p2p.worker.snapshots.storing.own_copies`)."""
+    """A running attempt (`p2p.worker.snapshots.snapshot_copies`)."""
 
     @property
     def expected_bytes(self) -> int: ...

@@ -12,7 +12,7 @@
     folders/ROOT/            a tree as a folder, the lower layer of overlays (`shared_folder`)
     cache/ID                 an entry of the cache of trees (`cache_entries`), which keeps its tree here
     downloads/               URLs that are being downloaded (`remote_fetch`), and trees that are being added (`drafts`)
-    staging/                 files of a snapshot that is being taken (`p2p.worker.snapshots.storing.capture`)
+    staging/                 files of a snapshot that is being taken (`p2p.snapshots.storing.into_store`)
     ready/                   private copies of objects, for a job that may move here (`ready_copies`)
     trash/                   files that are being deleted, and the lists of dropped trees until the next sweep
 

@@ -6,7 +6,7 @@ Checks cannot keep up with that, so for a confined job `run` uses a thread that 
 node's own files back to the thread that waits for it.
 
 A file that is directly in the job's folder needs none of this, if it is opened without following links or waiting for
-a pipe (`p2p.worker.reports.small_files`).
+a pipe (`p2p.job_folder.small_files`).
 """
 
 from __future__ import annotations

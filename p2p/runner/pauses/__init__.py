@@ -9,5 +9,5 @@ would make fail, and `writes` continues those that it has cut short. `alarm` wak
 
 `freezer` pauses processes that are in a job's cgroup. It runs in the node, because it needs no ancestor.
 
-`p2p.worker.snapshots.pausing` is the node's side.
+`p2p.snapshots.pausing` is the node's side.
 """

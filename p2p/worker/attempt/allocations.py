@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.scheduling.fit import Offer, take
+from p2p.job_folder import folder_paths
 from p2p.raft.storage.room import is_full, take_room
 from p2p.system import disk_space
 from p2p.system.job_user import JobUser
@@ -18,7 +19,6 @@ from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.occupancy import Occupancy
 from p2p.worker.attempt.phases import FINISHED
 from p2p.worker.confinement.site import ConfinementSite
-from p2p.worker.folders import folder_paths
 from p2p.worker.folders.job_folders import FolderSizes, JobFolders
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import GpuReading, NodeGpuReading, free_mb, unattributed_mb

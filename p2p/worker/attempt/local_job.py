@@ -16,6 +16,8 @@ from coordination.leader.permissions.job_secrets import SecretValues
 from coordination.scheduling.fit import with_defaults
 from p2p.access import job_credentials
 from p2p.access.job_credentials import CredentialClaim
+from p2p.job_folder import folder_paths
+from p2p.job_folder.folder_layout import CHECKPOINTS, OUTPUTS, WORK
 from p2p.runner.confinement import behalf
 from p2p.runner.masking import Mask
 from p2p.system.job_user import JobUser
@@ -37,8 +39,7 @@ from p2p.worker.attempt.records import (
     Resumption,
 )
 from p2p.worker.confinement.site import UserConfinement
-from p2p.worker.folders import folder_paths, overlays
-from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, WORK
+from p2p.worker.folders import overlays
 from p2p.worker.gpu.accounting import GpuGrant
 from p2p.worker.machine import job_environment
 from p2p.worker.reports.pace import ReportRate

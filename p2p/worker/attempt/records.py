@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
+from p2p.snapshots.job import RestoredFaults
 from p2p.worker.gpu.accounting import CpuWork
 from p2p.worker.gpu.devices import Fault
 
@@ -149,13 +150,6 @@ class AttemptProgress:
     measured_at: float = -math.inf  # `metric_watch`: when it last reported a metric
     last_at: float = -math.inf  # `hang_watch`: of any sign, also of another member of its gang
     hang: str = ""  # `hang_watch`: the evidence, while it is suspected to hang
-
-
-class RestoredFaults(NamedTuple):
-    """Why the restored files keep the result from being whole, and the exit code of an earlier failure that stands."""
-
-    problems: Sequence[str] = ()
-    exit_code: int | None = None
 
 
 NO_FAULTS = RestoredFaults()

@@ -9,9 +9,9 @@ import os
 from contextlib import ExitStack, suppress
 
 from coordination.jobs.values.withheld_input import EXPECTED, REMEDY, VARIABLE
+from p2p.job_folder.folder_layout import STDIN_FILE
 from p2p.system.job_user import acting
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_layout import STDIN_FILE
 
 UNREAD_SECONDS = 10**9  # an access time so old that any read changes it
 

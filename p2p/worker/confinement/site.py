@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from config.settings import WRITABLE, Settings
 from p2p.filestore.storing.job_storage import JOBS
+from p2p.job_folder.folder_layout import TEMPORARY
 from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.confinement.private_mounts import TERMINALS
@@ -19,7 +20,6 @@ from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach, is_within
 from p2p.worker.confinement import gaps, homes, host, layout, paths, variables
 from p2p.worker.confinement.host import SHARED_MEMORY, ConfinementSupport
-from p2p.worker.folders.folder_layout import TEMPORARY
 
 HOMES = "homes"  # in the storage folder
 TMP, VAR_TMP = "/tmp", "/var/tmp"  # noqa: S108

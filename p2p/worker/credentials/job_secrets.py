@@ -15,6 +15,7 @@ from typing import Any
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.permissions.job_secrets import SecretValues
+from p2p.job_folder.folder_layout import CHECKPOINT_FILE
 from p2p.runner.client import RunnerClient
 from p2p.runner.masking import Mask
 from p2p.system.job_user import acting
@@ -23,7 +24,6 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.credentials import unsealing
 from p2p.worker.dispatcher_client import DispatcherClient
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.hooks import CannotStart
 from p2p.worker.reports import progress_log, report_file
 

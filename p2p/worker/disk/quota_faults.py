@@ -21,10 +21,10 @@ from p2p.filestore.quota.limit import FULL_BYTES, TURN_SECONDS, Quota
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import read_stat
+from p2p.snapshots.listing.places import SnapshotPlaces
 from p2p.system.tasks import wait_for_event
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.disk.full_disk import FullDisk
-from p2p.worker.snapshots.places import SnapshotPlaces
 
 BRIEF_MS = 1_000  # briefer attempts share one test a second, so that they are not slowed down
 EXIT_SECONDS = 10.0  # a program may take this long to exit after a failed write

@@ -1,1 +1,1 @@
-"""The folders of attempts: their layout, paths and mounts, how they are scanned, and how long they are kept."""
+"""The mounts in the folders of attempts, and how long folders and logs are kept. `p2p.job_folder` reads their files."""

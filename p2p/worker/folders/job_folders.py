@@ -23,10 +23,10 @@ from coordination.responses import says
 from coordination.space import node_plan
 from coordination.space.amounts import Space
 from coordination.space.node_plan import Folder
+from p2p.job_folder import folder_paths
+from p2p.job_folder.folder_layout import WORK
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
-from p2p.worker.folders import folder_paths
-from p2p.worker.folders.folder_layout import WORK
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.inputs.copies`
 WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.inputs.window_copies`

@@ -28,9 +28,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from p2p.job_folder.folder_paths import FolderView
 from p2p.system.job_user import JobUser
 from p2p.transfer.durable import delete
-from p2p.worker.folders.folder_paths import FolderView
 
 LAUNCHER = Path(__file__).parents[1] / "overlay_launcher.py"
 PROBE_SECONDS = 60.0

@@ -15,7 +15,7 @@ from collections import deque
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.worker.reports.small_files import last_bytes
+from p2p.job_folder.small_files import last_bytes
 
 FILES = ("stdout", "stderr", "progress.json")
 MOST_BYTES, MOST_LINES = 4_096, 16  # of the end of a file

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.job_folder.small_files import opened
 from p2p.system.tasks import in_thread
 from p2p.worker.hangs import channels, memory
 from p2p.worker.hangs.activity import ProcessActivity
@@ -17,7 +18,6 @@ from p2p.worker.inspection import python_stack
 from p2p.worker.inspection.processes import command_of
 from p2p.worker.inspection.python_stack import PythonStack, UnreadableStacks
 from p2p.worker.inspection.waits import ThreadWait, wait_of
-from p2p.worker.reports.small_files import opened
 
 MOST_PROCESSES = 128  # whose stacks are read
 DUMPS = 4  # that must be equal if a process waits for a stuck GPU

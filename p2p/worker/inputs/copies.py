@@ -37,6 +37,7 @@ import msgpack
 from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.storing.store import Store
 from p2p.filestore.storing.unpack import Write
+from p2p.job_folder import job_moves
 from p2p.runner.confinement import behalf
 from p2p.system import disk_space
 from p2p.system.reach import Reach
@@ -45,7 +46,6 @@ from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES
 from p2p.transfer.times import NO_TIMES, Times, of_folders
 from p2p.transfer.tree import Entry, Tree
-from p2p.worker.folders import job_moves
 from p2p.worker.folders.job_folders import INPUT_COPIES
 from p2p.worker.inputs.input_times import set_time
 

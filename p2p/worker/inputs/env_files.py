@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from config import credentials
+from p2p.job_folder.small_files import write_new
 from p2p.worker.inputs.input_paths import make_parents
-from p2p.worker.reports.small_files import write_new
 
 
 def write(work: Path, files: Mapping[str, str]) -> None:

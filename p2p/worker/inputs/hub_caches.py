@@ -17,12 +17,12 @@ from config.urls import default_path
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from p2p.filestore.freeing.package_caches import Deletable
+from p2p.job_folder.folder_layout import HUB_VIEW
 from p2p.runner.containers import hub_home
 from p2p.system.tasks import run_periodically
 from p2p.transfer.content import digest_of
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import homes
-from p2p.worker.folders.folder_layout import HUB_VIEW
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.inputs import hub_view
 from p2p.worker.machine import job_environment

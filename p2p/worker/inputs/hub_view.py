@@ -16,10 +16,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from p2p.filestore.remote_fetch import Revision
+from p2p.job_folder import job_moves
 from p2p.runner.containers.hub_home import link_entries
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Tree
-from p2p.worker.folders import job_moves
 
 Placed = tuple[Revision, Tree, Path]  # an input, and where the job has it
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from p2p.job_folder import job_moves
 from p2p.runner.confinement import behalf
 from p2p.system import disk_space
 from p2p.system.job_user import JobUser
@@ -27,7 +28,6 @@ from p2p.system.reach import Reach
 from p2p.transfer.durable import delete
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.folders import job_moves
 from p2p.worker.folders.job_folders import WINDOW_COPIES
 from p2p.worker.inputs import copies
 

@@ -30,6 +30,7 @@ from p2p.filestore.storing.shared_folder import SINGLE
 from p2p.filestore.storing.store import Missing
 from p2p.filestore.storing.unpack import fill, unpack
 from p2p.filestore.tree_cache import TreeCache
+from p2p.snapshots.listing import project_manifest, uploaded_project, volume
 from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
@@ -49,7 +50,6 @@ from p2p.worker.inputs.input_times import TimesReader
 from p2p.worker.inputs.remote import Pins, RemoteInputs
 from p2p.worker.inputs.window_copies import InputWindow, WindowCopies
 from p2p.worker.outputs.changes import start_folder
-from p2p.worker.snapshots import project_manifest, uploaded_project, volume
 from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
 from p2p.worker.workspace.input_notes import InputNotes
 

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from config.atomic_files import write_atomically
+from p2p.job_folder.small_files import read_end
 from p2p.system.tasks import in_thread
-from p2p.worker.reports.small_files import read_end
 
 FILE = ".stack.txt"
 MOST_BYTES = 256 << 10  # of all stacks of an attempt

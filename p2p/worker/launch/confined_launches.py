@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from p2p.job_folder.folder_layout import CHECKPOINTS, OUTPUTS
+from p2p.job_folder.folder_paths import FolderView
 from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import host, variables
 from p2p.worker.folders import overlays
-from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
-from p2p.worker.folders.folder_paths import FolderView
 from p2p.worker.launch import user_processes
 
 

@@ -21,6 +21,7 @@ from coordination.jobs.values.image_paths import follows_docker
 from coordination.reads import trace
 from p2p.access import job_credentials
 from p2p.access.job_credentials import CredentialClaim
+from p2p.job_folder.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.runner import line_buffering
 from p2p.runner.client import StartSpec
 from p2p.runner.confinement.policy import ConfinementPolicy
@@ -34,7 +35,6 @@ from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, InputSpec, Shape
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
 from p2p.worker.folders import log_limits, overlays
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch import confined_launches, gpu_names, user_processes
 from p2p.worker.machine import job_environment

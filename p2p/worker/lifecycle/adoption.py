@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from p2p.job_folder import image_layout
 from p2p.runner.client import AttemptReport
+from p2p.snapshots.listing import project_manifest
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -13,9 +15,7 @@ from p2p.worker.attempt.phases import Phase
 from p2p.worker.credentials.job_secrets import JobSecrets
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.leader_errors import LeaderRetries
-from p2p.worker.snapshots import project_manifest
 from p2p.worker.to_leader.heartbeats import forget_start
-from p2p.worker.workspace import image_layout
 
 NO_RECORD = "the runner has lost its record of the attempt"
 

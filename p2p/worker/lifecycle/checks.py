@@ -15,6 +15,7 @@ from coordination.job_warnings import JobWarning
 from coordination.jobs.values import ignored_files
 from coordination.repetitions import pause_can_cause
 from coordination.scheduling.cuda_oom import TAIL_BYTES
+from p2p.job_folder.small_files import read_end
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting
 from p2p.worker.attempt import repeats
@@ -23,8 +24,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.inputs import hub_caches
 from p2p.worker.launch import gpu_names
 from p2p.worker.outputs import image_notes, missing_files
-from p2p.worker.reports.small_files import read_end
-from p2p.worker.snapshots.restoring import same_path
+from p2p.worker.snapshots import same_path
 from p2p.worker.workspace import input_notes
 
 

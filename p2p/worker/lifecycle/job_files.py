@@ -24,6 +24,8 @@ from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.client import AttemptReport
+from p2p.snapshots.storing.files import ChangedSinceListing
+from p2p.snapshots.trees import Final, summary
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -36,8 +38,6 @@ from p2p.worker.outputs.job_outputs import StoredFiles, outputs_of
 from p2p.worker.outputs.outside_files import OutsideFiles
 from p2p.worker.outputs.undeclared import UndeclaredFiles, declare_outputs, rest_is_scratch
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
-from p2p.worker.snapshots.storing.files import ChangedSinceListing
-from p2p.worker.snapshots.taken import Final, summary
 
 log = logging.getLogger(__name__)
 

@@ -6,14 +6,14 @@ The runner has waited for that work, and has recorded what was still going on (`
 from __future__ import annotations
 
 from coordination.wording import span
+from p2p.job_folder.small_files import read_json
 from p2p.runner.client import AttemptReport
 from p2p.runner.leftovers import record
 from p2p.runner.leftovers.record import KilledWork
+from p2p.snapshots import names
+from p2p.snapshots.listing.places import SnapshotPlaces, user_path
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.lifecycle.job_files import ran_to_end
-from p2p.worker.reports.small_files import read_json
-from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import SnapshotPlaces, user_path
 
 MOST_RECORD_BYTES = 1 << 20
 CLOCKS_APART_NS = 60 * 10**9  # a file server has a clock of its own

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import os
 
+from p2p.snapshots.listing.places import SnapshotPlaces
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
-from p2p.worker.snapshots.places import SnapshotPlaces
 
 
 def check_outputs(job: LocalJob) -> None:

@@ -24,6 +24,8 @@ from coordination.leader.retrying import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
+from p2p.job_folder.folder_layout import CHECKPOINT_FILE
+from p2p.job_folder.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 from p2p.runner import logs as runner_logs
 from p2p.runner.client import AttemptReport
 from p2p.runner.scripts import WINDOWS_LINES
@@ -31,7 +33,6 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.credentials.job_secrets import SECRET_MISSING
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.job_folders import note_end
 from p2p.worker.hooks import NOTHING, CollectedMetrics
 from p2p.worker.inspection import python_stack
@@ -42,7 +43,6 @@ from p2p.worker.lifecycle.job_files import completed, ran_to_end
 from p2p.worker.logs import failure_summary
 from p2p.worker.outputs import denials
 from p2p.worker.reports import progress_log
-from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report
 OUTPUTS_NOT_STORED = "outputs_not_stored"

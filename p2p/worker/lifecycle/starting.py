@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from config.settings import WorkerSettings
 from coordination.causes import GPU_FAILED
+from p2p.job_folder import folder_paths
 from p2p.runner.client import RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.system import temporary
@@ -21,7 +22,6 @@ from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import UNSENT, Phase
 from p2p.worker.attempt.records import Preparation
-from p2p.worker.folders import folder_paths
 from p2p.worker.gangs.gang_ports import GangPorts
 from p2p.worker.hooks import CannotStart
 from p2p.worker.launch import gang_interface, gpu_names

@@ -2,7 +2,7 @@
 
 **A job completes only if its result is whole.** Otherwise it fails and keeps its files. It is not retried, because the
 same program would leave the same result. That includes what an earlier attempt has left unfinished
-(`p2p.worker.snapshots.earlier_work`). A failed job publishes nothing, is not cached, and starts no dependent.
+(`p2p.snapshots.earlier_work`). A failed job publishes nothing, is not cached, and starts no dependent.
 
 The steps before this one report what is missing as warnings, which is all that a failed attempt gets.
 """

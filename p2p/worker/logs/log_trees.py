@@ -24,13 +24,13 @@ import msgpack
 
 from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.store import Missing, Store
+from p2p.job_folder.small_files import MAX_PROGRESS_BYTES, names_in, opened
 from p2p.runner.masking import Mask
 from p2p.runner.stream import CapturedStream, KeptRange
 from p2p.transfer.content import digest_of, hash_bytes, read_fully
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.inspection import python_stack
 from p2p.worker.reports import progress_log, report_file
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, names_in, opened
 
 VERSION = 1
 PACK = b"pack"

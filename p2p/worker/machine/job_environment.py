@@ -22,9 +22,9 @@ from pathlib import Path
 from config.atomic_files import write_atomically
 from coordination.jobs.features import programs
 from coordination.jobs.values.slurm import PROGRAM as BATCH
+from p2p.job_folder.folder_layout import STDIN_FILE
 from p2p.startup import import_path
 from p2p.worker import uv_guard
-from p2p.worker.folders.folder_layout import STDIN_FILE
 
 log = logging.getLogger(__name__)
 

@@ -17,10 +17,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.migrations import attempt_folder
-from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
-from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import caches
-from p2p.worker.folders.folder_layout import (
+from p2p.job_folder import caches, image_layout
+from p2p.job_folder.folder_layout import (
     CHECKPOINTS,
     FOLLOW,
     HUB_VIEW,
@@ -29,7 +27,7 @@ from p2p.worker.folders.folder_layout import (
     TEMPORARY,
     WORK,
 )
-from p2p.worker.folders.folder_scan import (
+from p2p.job_folder.folder_scan import (
     ENVIRONMENT_MARKS,
     NODE_MARKS,
     UNKNOWN,
@@ -38,8 +36,9 @@ from p2p.worker.folders.folder_scan import (
     walk,
     write_stamps,
 )
-from p2p.worker.snapshots.places import keeps_project
-from p2p.worker.workspace import image_layout
+from p2p.snapshots.listing.places import keeps_project
+from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
+from p2p.worker.attempt.local_job import LocalJob
 
 MANIFEST = "work.manifest"
 _KNOWN_FOLDERS = frozenset(

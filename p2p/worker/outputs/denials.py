@@ -12,11 +12,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from p2p.job_folder.small_files import read_end
 from p2p.system.reach import Reach, is_within, outside
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.paths import KERNEL, SYSTEM
 from p2p.worker.confinement.site import TMP, VAR_TMP
-from p2p.worker.reports.small_files import read_end
 
 TAIL_BYTES, TAIL_LINES, MOST_PATHS, MOST_CHARACTERS = 16_384, 40, 50, 400
 MOST_SECONDS = 2.0

@@ -11,13 +11,13 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import normalize
+from p2p.job_folder.small_files import read_end
 from p2p.runner.containers import unkept
+from p2p.snapshots.names import is_weights
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import TMP
 from p2p.worker.outputs.outside_search import is_scratch, is_temporary
 from p2p.worker.outputs.undeclared import rest_is_scratch
-from p2p.worker.reports.small_files import read_end
-from p2p.worker.snapshots.names import is_weights
 
 LARGE_BYTES = 5_000_000  # in the plain mode of `submit`, only weights and files of this size cause a warning
 MOST_BYTES = 1 << 20

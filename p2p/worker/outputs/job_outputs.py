@@ -21,17 +21,17 @@ from coordination.jobs.values.publish_if import HAS_OUTPUTS
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.storing.drafts import Content
 from p2p.filestore.storing.store import Store
+from p2p.job_folder.folder_layout import WORK
+from p2p.snapshots.listing.places import DECLARED, LINKED, OUTPUTS, SnapshotPlaces, plain_path, user_path
+from p2p.snapshots.names import is_plain_log
+from p2p.snapshots.storing.result_tree import EMPTY, ResultTree, merged, without_copies
+from p2p.snapshots.trees import Final, summary
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.times import Times
 from p2p.transfer.tree import BadTree, tree_of
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_layout import WORK
 from p2p.worker.outputs import output_times
 from p2p.worker.outputs.undeclared import UndeclaredFiles, may_fall_back
-from p2p.worker.snapshots.names import is_plain_log
-from p2p.worker.snapshots.places import DECLARED, LINKED, OUTPUTS, SnapshotPlaces, plain_path, user_path
-from p2p.worker.snapshots.result_tree import EMPTY, ResultTree, merged, without_copies
-from p2p.worker.snapshots.taken import Final, summary
 
 CHECKPOINT_DIR = b"P2P_CHECKPOINT_DIR"  # the folder for the files of that directory, if one of their paths is taken
 _PLACEHOLDER = re.compile(r"%\d*[A-Za-z]")  # in the name of a Slurm log

@@ -17,11 +17,11 @@ from pathlib import Path
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT, JobWarning
 from coordination.jobs.spelling import Spelling
 from coordination.wording import few
+from p2p.job_folder.small_files import read_end
 from p2p.transfer.sending import omitted
 from p2p.transfer.sending.choose import OWN
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.reports.small_files import read_end
 
 TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream
 MAX_LINE_CHARS = 2_000

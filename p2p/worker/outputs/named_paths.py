@@ -14,10 +14,10 @@ from itertools import islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.job_folder.folder_scan import open_quietly
+from p2p.snapshots.names import is_weights
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import open_quietly
-from p2p.worker.snapshots.names import is_weights
 
 # Each of these limits is multiplied by the effort.
 MOST_ENTRIES, MOST_FILES, MOST_BYTES, OUTPUT_BYTES, MOST_IN_TEXT = 300, 40, 256 << 10, 8 << 10, 20

@@ -21,7 +21,10 @@ from typing import TypeVar
 
 from coordination.job_warnings import FILES_OUTSIDE, JobWarning, first_of
 from p2p.filestore.freeing.cleaner import size_text
+from p2p.job_folder.small_files import write_new
 from p2p.runner.linux import processes
+from p2p.snapshots.names import is_weights
+from p2p.snapshots.writers import inspecting, open_for_writing
 from p2p.system.reach import is_within
 from p2p.system.tasks import run_periodically
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -30,9 +33,6 @@ from p2p.worker.inspection.processes import members
 from p2p.worker.machine import job_environment
 from p2p.worker.outputs.outside_search import MOST_FILES, OutsideFile, Search
 from p2p.worker.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles, rest_is_scratch
-from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots.names import is_weights
-from p2p.worker.snapshots.writers import inspecting, open_for_writing
 
 log = logging.getLogger(__name__)
 

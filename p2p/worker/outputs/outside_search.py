@@ -21,15 +21,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.migrations import attempt_folder
+from p2p.job_folder.folder_layout import TEMPORARY
+from p2p.snapshots.names import is_weights
 from p2p.system.reach import is_within
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import TMP, VAR_TMP
-from p2p.worker.folders.folder_layout import TEMPORARY
 from p2p.worker.machine import job_environment
 from p2p.worker.outputs import named_paths
 from p2p.worker.outputs.changes import MANIFEST, strays
-from p2p.worker.snapshots.names import is_weights
 
 # The limits of paths and of unchanged entries are multiplied by the effort: the attempt's seconds, up to `MOST_EFFORT`.
 MOST_PATHS, MOST_UNCHANGED, MOST_UNCHANGED_BELOW_PATH, MOST_EFFORT = 100, 1_000, 250, 30

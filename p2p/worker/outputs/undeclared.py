@@ -25,7 +25,9 @@ from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_D
 from coordination.jobs.values.kept_paths import NONE
 from coordination.jobs.values.publish_if import HAS_OUTPUTS
 from p2p.filestore.freeing.cleaner import size_text
+from p2p.job_folder.small_files import write_new
 from p2p.runner.confinement.behalf import by_node, thread_time
+from p2p.snapshots.names import is_weights
 from p2p.system.tasks import run_periodically
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown
@@ -33,8 +35,6 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.job_folders import protect
 from p2p.worker.outputs.changes import ChangedPath, changes, record_start, start_folder, strays
-from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots.names import is_weights
 
 log = logging.getLogger(__name__)
 

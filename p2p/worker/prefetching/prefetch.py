@@ -39,7 +39,7 @@ from p2p.worker.inputs.input_times import TimesReader
 from p2p.worker.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.prefetching import spare_models
-from p2p.worker.snapshots.restoring import member_trees
+from p2p.worker.snapshots import restoring
 from p2p.worker.workspace import mount_rules
 
 log = logging.getLogger(__name__)
@@ -86,7 +86,7 @@ class Prefetch:
         self.roots.add(root)
         try:
             if is_snapshot:
-                await member_trees.bring(self.files, self.job, root)
+                await restoring.bring_tree(self.files, self.job, root)
             else:
                 await self.files.ensure(root, priority=Priority.REPAIR if self.is_spare else Priority.NORMAL)
         finally:

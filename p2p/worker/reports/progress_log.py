@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 from config.atomic_files import write_atomically
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.reads.experiments.curves import ReportedSample, has_too_many, numbers_of
+from p2p.job_folder.small_files import MAX_PROGRESS_BYTES, last_bytes, read_json
 from p2p.worker.reports.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, SampleWindow, gaps_in
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, last_bytes, read_json
 
 FILE = ".progress.jsonl"
 MOST_BYTES = 1 << 20

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.reads.experiments.curves import MOST_NUMBERS, ReportedSample, has_too_many, numbers_of
+from p2p.job_folder.small_files import opened
 from p2p.system.parsing import loads
-from p2p.worker.reports.small_files import opened
 
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read

@@ -1,6 +1,16 @@
-"""Schedules the snapshots of the attempts on this node, and offers them to the leader.
+"""Restores each attempt on this node from a snapshot, schedules its own snapshots, and offers them to the leader.
 
-`watcher` takes them, and `snapshot_copies` has them copied. ``checkpoint.json`` is sent by `checkpoints`.
+**A snapshot counts only once the leader has recorded it, and a running job's is offered only once another node has
+it.** The loss of this machine then cannot take the snapshot from which the next attempt is told to start.
+
+The worker calls `JobSnapshots` at three points in the life of an attempt:
+
+1. Before the start, `restore` brings back a snapshot (`restoring`), and has the restored files observed.
+2. While the job runs, `turn` starts a task that calls `SnapshotWatcher.step` (`p2p.snapshots.capture`). Each snapshot
+   that it takes is copied to another node (`snapshot_copies`), and a later `turn` offers it to the leader.
+3. After the exit, `finish` takes and records the last snapshot, and `reported` cleans up.
+
+``checkpoint.json`` is no part of a snapshot. `checkpoints` sends it.
 """
 
 from __future__ import annotations
@@ -26,38 +36,40 @@ from coordination.retries import SLOW
 from p2p.filestore.freeing.cleaner import NO_ROOM
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.job_folder.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import Stat, read_stat
+from p2p.snapshots import formats, names, timing
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.capture import SnapshotWatcher
+from p2p.snapshots.doubts.evidence import ProcessEnd
+from p2p.snapshots.earlier_work.tracker import Watches
+from p2p.snapshots.first_access import FirstAccess
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.new_work import NewWork
+from p2p.snapshots.pausing import Pauser
+from p2p.snapshots.received import NOTHING, ReceivedPieces
+from p2p.snapshots.restore import read_borrowed
+from p2p.snapshots.restored import Contents
+from p2p.snapshots.storing.into_store import STAGING, Capture
+from p2p.snapshots.storing.saves import Saves
+from p2p.snapshots.trees import Final, Taken, large_objects
+from p2p.snapshots.writers import JobWriters
 from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.attempt.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.records import Preparation
-from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
+from p2p.worker.folders import job_folders
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.snapshots import formats, names, timing
-from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.snapshots.doubts.evidence import ProcessEnd
-from p2p.worker.snapshots.earlier_work.tracker import Watches
+from p2p.worker.snapshots import restoring, resume_with, same_path
 from p2p.worker.snapshots.metrics import SnapshotMetrics
-from p2p.worker.snapshots.new_work import NewWork
-from p2p.worker.snapshots.pausing import Pauser
-from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.possible_writers import PossibleWriters
-from p2p.worker.snapshots.received import NOTHING, ReceivedPieces
-from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
-from p2p.worker.snapshots.resume_check.first_access import FirstAccess
-from p2p.worker.snapshots.snapshot_copies import SnapshotCopies, Withdrawn
-from p2p.worker.snapshots.storing.capture import STAGING, Capture
-from p2p.worker.snapshots.storing.own_copies import OwnCopies
-from p2p.worker.snapshots.taken import Final, Taken, large_objects
-from p2p.worker.snapshots.watcher import SnapshotWatcher
-from p2p.worker.snapshots.writers import JobWriters
+from p2p.worker.snapshots.snapshot_copies import OwnCopies, SnapshotCopies, Withdrawn
 
 log = logging.getLogger(__name__)
 
@@ -136,8 +148,8 @@ class JobSnapshots:
     async def _attempt(self, job: LocalJob) -> _Attempt:
         if job.key not in self._attempts:
             places = SnapshotPlaces(job)
-            activity, writers = await self._activity(places)
-            capture = Capture(places, self._files.store, partial(self._make_room, job))
+            activity, writers = await self._activity(job, places)
+            capture = self._capture(job, places)
             own = None if self._files.room is None else OwnCopies(job, capture, self._files.room)
             new_work = NewWork(job, activity, self._reads, capture.uploaded)
             watcher = SnapshotWatcher(
@@ -155,13 +167,16 @@ class JobSnapshots:
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
         return self._attempts[job.key]
 
-    async def _activity(self, places: SnapshotPlaces) -> tuple[FileActivity, JobWriters]:
-        job = places.job
-        borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
+    async def _activity(self, job: LocalJob, places: SnapshotPlaces) -> tuple[FileActivity, JobWriters]:
+        borrowed = await self._files.run(read_borrowed, job) if job.nodes > 1 else {}
         writers = self.writers(job)
         started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
         is_adopted = started < self._created_at
         return FileActivity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted), writers
+
+    def _capture(self, job: LocalJob, places: SnapshotPlaces, saves: Saves | None = None) -> Capture:
+        protect_folder = partial(job_folders.protect, job.folder)
+        return Capture(places, self._files.store, partial(self._make_room, job), saves, protect_folder=protect_folder)
 
     def _make_room(self, job: LocalJob, size: int) -> None:
         """For a copy of the job's files. Blocks."""
@@ -201,12 +216,12 @@ class JobSnapshots:
             await self._files.run(then, job)
             return None
         others = [other for other in self._running if other.id != job.id and not other.ended]
-        initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
+        initial = await self._files.run(resume_with.initial_files, job) if resume_with.may_resume(job) else None
         received = self._received(job) if job.spec.follows else NOTHING
-        contents, warnings = await snapshot_restore.restore(self._files, job, others, received)
+        contents, warnings = await restoring.restore(self._files, job, others, received)
         arguments: list[str] = []
         if initial is not None:
-            arguments, more = await self._files.run(resuming.choose_arguments, job, contents, initial)
+            arguments, more = await self._files.run(resume_with.choose_arguments, job, contents, initial)
             warnings += more
         attempt = await self._attempt(job)
         warnings += await self._files.run(self._start_from, attempt, contents, self._is_alone(job), then)
@@ -366,12 +381,11 @@ class JobSnapshots:
 
     # -- for files that others get while the job runs ------------------------------------------------------------------
 
-    async def observe(self, places: SnapshotPlaces) -> tuple[FileActivity, Capture, JobWriters]:
+    async def observe(self, job: LocalJob, places: SnapshotPlaces) -> tuple[FileActivity, Capture, JobWriters]:
         """The means to watch and store some of a job's files, independently of its snapshots."""
-        job = places.job
         saves = (await self._attempt(job)).watcher.capture.saves
-        activity, writers = await self._activity(places)
-        return activity, Capture(places, self._files.store, partial(self._make_room, job), saves), writers
+        activity, writers = await self._activity(job, places)
+        return activity, self._capture(job, places, saves), writers
 
     def is_watching(self, job: LocalJob) -> bool:
         """Whether the attempt has started, and its result has not been reported."""

@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
+from p2p.snapshots.listing.places import Listing
+from p2p.snapshots.restored import Contents
+from p2p.snapshots.trees import Metrics
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.restore import Contents
-
-
-class Metrics(NamedTuple):
-    """The job's metrics for a snapshot: all values for its tree, and their summary for the queue."""
-
-    metric_values: bytes = b""
-    summary: str = ""
 
 
 class SnapshotMetrics:

@@ -8,6 +8,7 @@ import time
 from coordination.leader.monitoring.snapshot_warnings import FAILING, OUTSIDE
 from coordination.leader.term.leases import ActivityReport
 from coordination.reads.progress import PREPARING
+from p2p.job_folder.small_files import MAX_PROGRESS_BYTES, read_json
 from p2p.runner.client import ActivitySample
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -16,7 +17,6 @@ from p2p.worker.attempt.records import Heartbeat
 from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
 from p2p.worker.gpu.devices import IDLE_BELOW
 from p2p.worker.reports import progress_log
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
 
 
 def activity_of(

@@ -18,13 +18,13 @@ from itertools import pairwise
 from coordination.errors import Refused
 from coordination.leader.attempts.attempt_notes import WorkerNote
 from coordination.queue.tables.attempt_notes import Facts, Resumed
+from p2p.job_folder.folder_layout import CHECKPOINT_FILE
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting
 from p2p.system.tasks import run_periodically
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.queue.commands import Began
+from p2p.job_folder.folder_layout import CHECKPOINT_FILE
+from p2p.job_folder.small_files import MAX_CHECKPOINT_BYTES, read_json
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
-from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, read_json
 
 log = logging.getLogger(__name__)
 

@@ -20,6 +20,10 @@ from coordination.job_warnings import first_of
 from coordination.jobs.values import ignored_files
 from coordination.jobs.values.ignored_files import REMEDY, VARIABLE, IgnoredFiles
 from coordination.wording import size_of
+from p2p.job_folder.folder_scan import Stamp
+from p2p.job_folder.image_layout import DIRECTORY
+from p2p.job_folder.small_files import write_new
+from p2p.snapshots.listing.uploaded_project import IGNORED_COPIES
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import copy_file
@@ -27,12 +31,8 @@ from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
 from p2p.transfer.sending.omitted import covers, directory_of
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import Stamp, read_manifest
-from p2p.worker.reports.small_files import write_new
 from p2p.worker.workspace import input_notes, private_repository
-from p2p.worker.workspace.image_layout import DIRECTORY, Manifest
 
-MANIFEST = "ignored.manifest"  # in the attempt's folder
 MAX_BYTES = 1_000_000_000
 MAX_SHARE_OF_FREE_DISK = 0.1
 MAX_PATHS = 50_000
@@ -47,14 +47,8 @@ def add(job: LocalJob, stop: threading.Event) -> None:
     notes = input_notes.read(job.folder)
     copier = IgnoredFileCopier(ignored_files.unpacked(job.spec.env[VARIABLE]), job.work, [*job.spec.inputs], stop)
     notes.warnings.extend(copier.copy())
-    write_new(job.folder / MANIFEST, msgpack.packb(copier.copied))
+    write_new(job.folder / IGNORED_COPIES, msgpack.packb(copier.copied))
     input_notes.write(job.folder, notes)
-
-
-def manifest(job: LocalJob) -> Manifest:
-    """The copies as they were made, by their paths from the top of the project."""
-    found = read_manifest(job.folder / MANIFEST) if VARIABLE in job.spec.env else None
-    return found if isinstance(found, dict) else {}
 
 
 class IgnoredFileCopier:

@@ -10,8 +10,8 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.limits import INPUT_MODE
 from coordination.jobs.spelling import FLAGS, Spelling
+from p2p.job_folder.small_files import last_bytes
 from p2p.worker.folders import overlays
-from p2p.worker.reports.small_files import last_bytes
 
 FILE = "inputs.json"
 MOST_BYTES = 16 << 20

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2p import Client
-from p2p.worker.snapshots.timing import DEADLINE_SECONDS
+from p2p.snapshots.timing import DEADLINE_SECONDS
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 from tests.unit.p2p.worker.snapshots.real_programs.program import Program
 from tests.unit.p2p.worker.snapshots.real_programs.states import without_modes

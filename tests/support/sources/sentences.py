@@ -13,8 +13,9 @@ from typing import NamedTuple
 
 from tests.support.repository import ROOT
 
-FOLDERS = ("coordination", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/features", "p2p/loops",
-           "p2p/monitoring", "p2p/node", "p2p/runner", "p2p/startup", "p2p/worker")  # fmt: skip
+FOLDERS = ("coordination", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/features", "p2p/job_folder",
+           "p2p/loops", "p2p/monitoring", "p2p/node", "p2p/runner", "p2p/snapshots", "p2p/startup",
+           "p2p/worker")  # fmt: skip
 # Messages between nodes, and a list of options.
 NOT_IN = ("p2p/cluster/transport", "p2p/cluster/membership", "p2p/features/engines/driver.py")
 LEAST_WORDS = 3

@@ -27,7 +27,7 @@ from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, Link, operation
 from p2p.api.server.policy import NODE, Policy, Routes
 from p2p.api.server.relay import listens
-from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
+from p2p.job_folder.small_files import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
 
 routes = Routes()
 

@@ -13,11 +13,11 @@ from typing import NamedTuple
 from p2p.features.components.delivery.editions import EMPTY, EditionFile, FilePiece, Read
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Committed
 from p2p.filestore.storing.store import Store
+from p2p.job_folder.folder_scan import Stamp
 from p2p.runner.confinement.behalf import by_node
+from p2p.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.holes import is_hole, write_end
-from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 
 SMALL_BYTES = 64 << 10  # a piece of a database, or of the end of a growing file
 TEXT_BYTES = 4_096  # at each end of a file

@@ -18,8 +18,8 @@ from p2p.features.components.delivery.plan import DeliveryPlan, Write
 from p2p.features.components.sqlite import in_place, rows
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, is_database
 from p2p.filestore.storing.store import Store
+from p2p.job_folder.folder_scan import open_quietly
 from p2p.transfer.content import digest_of, read_fully
-from p2p.worker.folders.folder_scan import open_quietly
 
 
 def is_in_place(local: LocalFolder, plan: DeliveryPlan, name: bytes, store: Store) -> bool:

@@ -23,9 +23,9 @@ from p2p.features.components.delivery.plan import DeliveryPlan, Write
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, is_database
 from p2p.features.components.sqlite.rows import last_rows
 from p2p.filestore.storing.store import Store
+from p2p.job_folder import job_moves
 from p2p.transfer.content import CHUNK_BYTES, read_fully, read_start
 from p2p.transfer.holes import LEAST_BYTES, data_ranges, may_have_holes
-from p2p.worker.folders import job_moves
 
 STEP_NS = 1_000  # between the times of two files, which a float can tell apart
 _APPEND = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK

@@ -31,16 +31,16 @@ from p2p.features.components.delivery.unread_ends import UnreadEnds
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Busy, is_database
 from p2p.features.components.sqlite.rows import last_rows
 from p2p.filestore.storing.store import Store
+from p2p.job_folder.folder_scan import Stamp, open_quietly, read_manifest
+from p2p.job_folder.small_files import write_new
 from p2p.runner.confinement.behalf import by_node
+from p2p.snapshots.listing.places import returned_folders
+from p2p.snapshots.writers import JobWriters
 from p2p.system.syscalls import sync_file_system
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import shown
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import Stamp, open_quietly, read_manifest
-from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots.places import returned_folders
-from p2p.worker.snapshots.writers import JobWriters
 
 BUSY_TRIES = 5  # to find the follower outside a transaction
 BUSY_SECONDS = 0.02  # between them

@@ -27,8 +27,8 @@ from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
+from p2p.worker.snapshots import restoring
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.restoring import member_trees
 
 log = logging.getLogger(__name__)
 
@@ -187,7 +187,7 @@ class _Follower:
             await asyncio.sleep(AGAIN_SECONDS)
         for offer in offers:
             ensure = partial(self._files.ensure, hints=[offer.node] if offer.node else ())
-            await member_trees.for_each(offer.roots, ensure)
+            await restoring.for_each_tree(offer.roots, ensure)
 
     async def _deliver_arrived(self) -> None:
         self._arrived.clear()

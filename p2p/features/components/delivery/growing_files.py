@@ -14,10 +14,10 @@ from contextlib import contextmanager
 from p2p.features.components.delivery import cutting
 from p2p.features.components.delivery.cutting import Cutter, LastCut
 from p2p.features.components.delivery.editions import FileChangeKind
+from p2p.job_folder.folder_scan import Stamp, open_quietly
+from p2p.snapshots import names
+from p2p.snapshots.storing.files import ChangedSinceListing
 from p2p.transfer.content import read_fully
-from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import names
-from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 MOST_END_BYTES = 64 << 20  # that a file may grow by during one try
 

@@ -31,18 +31,18 @@ from p2p.features.components.delivery.local_folder import has_content, mtime_of
 from p2p.features.components.delivery.volumes import unpack
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
+from p2p.job_folder import job_moves
+from p2p.job_folder.folder_scan import Stamp, open_quietly
 from p2p.runner.confinement.behalf import by_node
+from p2p.snapshots.instant import outlast_tick
+from p2p.snapshots.listing.places import RECEIVED
+from p2p.snapshots.received import ReceivedPieces
+from p2p.snapshots.storing.files import ChangedSinceListing, SnapshotContents
+from p2p.snapshots.storing.mirror import is_as_listed
+from p2p.snapshots.writers import JobWriters
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import BadTree, Entry, shown
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import job_moves
-from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.instant.reading import outlast_tick
-from p2p.worker.snapshots.places import RECEIVED
-from p2p.worker.snapshots.received import ReceivedPieces
-from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
-from p2p.worker.snapshots.storing.sources import is_as_listed
-from p2p.worker.snapshots.writers import JobWriters
 
 FORMAT = 1
 INDEX = b"index"

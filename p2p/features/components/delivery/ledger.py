@@ -18,9 +18,9 @@ import msgpack
 from coordination.leader.components.following import Serial
 from coordination.migrations import ledger as old_ledger
 from p2p.features.components.delivery.editions import EditionFile, FilePiece
+from p2p.job_folder.folder_scan import read_manifest
+from p2p.job_folder.small_files import opened, write_new
 from p2p.transfer.tree import MAX_BYTES, check_entry
-from p2p.worker.folders.folder_scan import read_manifest
-from p2p.worker.reports.small_files import opened, write_new
 
 SLACK_BYTES = 1 << 20  # the file is compacted when it has doubled, and has grown by this much
 DELETED_SECONDS = 3600  # a source may resume from a snapshot that still has a file which it had deleted

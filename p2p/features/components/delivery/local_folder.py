@@ -12,12 +12,12 @@ from pathlib import Path
 from p2p.features.components.delivery.cutting import is_in_file
 from p2p.features.components.delivery.editions import EditionFile
 from p2p.features.components.delivery.ledger import DeliveredFile
+from p2p.job_folder import job_moves
+from p2p.job_folder.folder_layout import FOLLOW
+from p2p.job_folder.folder_scan import Stamp, open_quietly, walk
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.tree import shown
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import job_moves
-from p2p.worker.folders.folder_layout import FOLLOW
-from p2p.worker.folders.folder_scan import Stamp, open_quietly, walk
 
 
 class LocalFolder:

@@ -16,7 +16,7 @@ from p2p.features.components.delivery.ledger import DELETED_UPLOAD, LOST, Delive
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.features.components.delivery.roles import FollowedRole
 from p2p.filestore.storing.store import Store
-from p2p.worker.snapshots import names
+from p2p.snapshots import names
 
 
 class Write(NamedTuple):

@@ -15,16 +15,16 @@ from p2p.features.components.delivery.releases import Releases
 from p2p.features.components.delivery.source_folder import SourceFolder, StoredEdition
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
+from p2p.snapshots.instant import Postponed
+from p2p.snapshots.listing.places import OneFolder
+from p2p.snapshots.storing.files import ChangedSinceListing
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.transfer.tree import BadTree
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.snapshots.instant.subject import Postponed
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS, JobSnapshots
-from p2p.worker.snapshots.places import OneFolder
-from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 log = logging.getLogger(__name__)
 
@@ -135,7 +135,7 @@ class _Publisher:
 
     async def _open(self) -> SourceFolder:
         if self._folder is None:
-            parts = await self._snapshots.observe(OneFolder(self._job, self._path))
+            parts = await self._snapshots.observe(self._job, OneFolder(self._job, self._path))
             self._folder = await self._files.run(SourceFolder, self._path, *parts)
             self._releases = Releases(self._path, self._folder)
         self._folder.capture.other_nodes = self._snapshots.other_nodes()

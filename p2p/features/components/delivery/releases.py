@@ -18,7 +18,7 @@ from p2p.features.components.delivery import roles
 from p2p.features.components.delivery.editions import EditionFile
 from p2p.features.components.delivery.roles import FollowedRole
 from p2p.features.components.delivery.source_folder import SourceFolder, StoredEdition
-from p2p.worker.snapshots import names, timing
+from p2p.snapshots import names, timing
 
 MOST_HELD = 16  # editions; a further one replaces the newest
 LONGEST_HOLD_SECONDS = timing.LONGEST_SAVE_SECONDS  # after that, followers rely on their own checks

@@ -13,8 +13,8 @@ from collections.abc import Collection
 from coordination.job_warnings import first_of
 from p2p.features.components.delivery import roles
 from p2p.features.components.delivery.roles import FollowedRole
+from p2p.snapshots import names
 from p2p.transfer.tree import shown
-from p2p.worker.snapshots import names
 
 
 class SourceWentBack(Exception):

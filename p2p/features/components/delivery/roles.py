@@ -10,7 +10,7 @@ import enum
 import re
 
 from p2p.features.components.delivery.editions import EditionFile, FileChangeKind
-from p2p.worker.snapshots import names
+from p2p.snapshots import names
 
 
 class FollowedRole(enum.Enum):

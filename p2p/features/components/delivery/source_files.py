@@ -28,14 +28,14 @@ from p2p.features.components.sqlite.committed import (
 )
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
+from p2p.job_folder.folder_scan import Stamp, open_quietly
+from p2p.snapshots import names, timing
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.followed import InheritedFiles
+from p2p.snapshots.storing.files import ChangedSinceListing
 from p2p.system.syscalls import birth_time_ns, wait_for_writes
 from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.tree import Entry
-from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import names, timing
-from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.snapshots.followed import InheritedFiles
-from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 
 class _Seen(NamedTuple):

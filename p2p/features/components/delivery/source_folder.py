@@ -1,6 +1,6 @@
 """Makes the editions of one followed folder of one attempt. Blocks.
 
-The folder is judged as a job's files are for a snapshot (`p2p.worker.snapshots.doubts`), but by its own files alone.
+The folder is judged as a job's files are for a snapshot (`p2p.snapshots.doubts`), but by its own files alone.
 """
 
 from __future__ import annotations
@@ -20,22 +20,21 @@ from p2p.features.components.delivery.source_files import SourceFiles, Withheld
 from p2p.features.components.delivery.source_streams import Streams
 from p2p.features.components.delivery.volumes import Volumes
 from p2p.filestore.storing.store import BadPart, Missing
+from p2p.job_folder.folder_scan import UNKNOWN, Stamp
 from p2p.runner.confinement.behalf import thread_time
+from p2p.snapshots import followed, names, timing
+from p2p.snapshots.activity import FileActivity, Period
+from p2p.snapshots.capture import ERROR_SECONDS
+from p2p.snapshots.doubts import judge
+from p2p.snapshots.doubts.evidence import Doubt
+from p2p.snapshots.doubts.open_files import is_model
+from p2p.snapshots.instant import CaptureSubject, Instants, Postponed
+from p2p.snapshots.listing.places import Listing, user_path
+from p2p.snapshots.pace import IDLE_SECONDS, ScanPace
+from p2p.snapshots.storing.files import ChangedSinceListing, SnapshotContents
+from p2p.snapshots.storing.into_store import Capture
+from p2p.snapshots.writers import JobWriters
 from p2p.transfer.tree import BadTree
-from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
-from p2p.worker.snapshots import followed, names, timing
-from p2p.worker.snapshots.activity import FileActivity, Period
-from p2p.worker.snapshots.doubts import judge, temporary
-from p2p.worker.snapshots.doubts.evidence import Doubt
-from p2p.worker.snapshots.doubts.open_files import is_model
-from p2p.worker.snapshots.instant.subject import CaptureSubject, Postponed
-from p2p.worker.snapshots.instant.tries import Instants
-from p2p.worker.snapshots.pace import IDLE_SECONDS, ScanPace
-from p2p.worker.snapshots.places import Listing, user_path
-from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
-from p2p.worker.snapshots.watcher import ERROR_SECONDS
-from p2p.worker.snapshots.writers import JobWriters
 
 SCAN_SHARE = 0.2  # of one core
 PAUSE_SHARE = 0.1
@@ -204,7 +203,7 @@ class SourceFolder:
             raise Postponed(doubt.reason)
         else:
             activity.open_files.streams.update(map(names.sequence_of, activity.open_files.saving))
-            self._note_drafts(temporary.drafts_in(evidence)[0])
+            self._note_drafts(judge.drafts_in(evidence)[0])
         return {path for path, since in self._drafts.items() if activity.looked - since < 2 * timing.DEADLINE_SECONDS}
 
     def _note_drafts(self, paths: Iterable[bytes]) -> None:

@@ -12,13 +12,13 @@ from p2p.features.components.delivery.cutting import Cutter, LastCut
 from p2p.features.components.delivery.growing_files import GrowingFile
 from p2p.features.components.delivery.source_files import SourceFiles
 from p2p.features.components.sqlite.committed import DatabaseLocked
-from p2p.worker.snapshots import timing
-from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.snapshots.instant.subject import Pieces, Postponed
-from p2p.worker.snapshots.places import user_path
-from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
-from p2p.worker.snapshots.storing.mirror import CATCH_UP_ROUNDS
+from p2p.snapshots import timing
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.instant import Pieces, Postponed
+from p2p.snapshots.listing.places import user_path
+from p2p.snapshots.storing.files import ChangedSinceListing, SnapshotContents
+from p2p.snapshots.storing.into_store import Capture
+from p2p.snapshots.storing.mirror import CATCH_UP_ROUNDS
 
 LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and journal_mode=OFF or MEMORY"
 

@@ -14,9 +14,9 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from p2p.filestore.storing.loans import can_stay_open
+from p2p.job_folder.folder_scan import Stamp, open_quietly
 from p2p.system.file_systems import TMPFS
 from p2p.system.syscalls import file_system_type
-from p2p.worker.folders.folder_scan import Stamp, open_quietly
 
 MOST_FILES = 32  # of one folder, because each takes a descriptor
 

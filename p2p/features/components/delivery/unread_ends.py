@@ -17,7 +17,7 @@ from p2p.features.components.delivery.editions import EditionFile, FileChangeKin
 from p2p.features.components.delivery.ledger import DeliveredFile
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.features.components.delivery.reads import AccessTimes, reads_in
-from p2p.worker.snapshots import names
+from p2p.snapshots import names
 
 AWAITED_SECONDS = 10.0  # a follower that reads a file this soon after its arrival has probably waited for it
 CLOSED_SECONDS = 20.0  # for a follower to return to a file that its source has closed

@@ -141,7 +141,7 @@ class EditionReader:
                 yield _Item(name, offset, piece, ())
 
     def _from_snapshot(self, root: str) -> tuple[dict[bytes, EditionFile], Notes]:
-        """Reads the tree of `p2p.worker.snapshots.followed`."""
+        """Reads the tree of `p2p.snapshots.followed`."""
         *entries, last = self._store.tree(root).entries
         times, *notes = unpack(last, self._store)
         inside = tree_of(entry._replace(path=entry.path.partition(b"/")[2] or b".") for entry in entries)

@@ -15,9 +15,9 @@ from time import sleep, time_ns
 
 from p2p.features.components.sqlite import files, side_files
 from p2p.features.components.sqlite.side_files import Overlay
+from p2p.job_folder.folder_scan import Stamp
+from p2p.snapshots.drafts import tick_ns
 from p2p.transfer.content import read_fully
-from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.drafts import tick_ns
 
 HEADER_BYTES = 100
 SIDE_SUFFIXES = (b"-wal", b"-shm", b"-journal")

@@ -14,7 +14,7 @@ import struct
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from p2p.worker.folders.folder_scan import open_quietly
+from p2p.job_folder.folder_scan import open_quietly
 
 _FLOCK = struct.Struct("hhqqi4x")
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from coordination.reads.progress import BarProgress
 from p2p.features.experiments.log_progress.estimate import Estimate
 from p2p.features.experiments.log_progress.frames import LONGEST_LINE
-from p2p.worker.reports.small_files import opened
+from p2p.job_folder.small_files import opened
 
 MOST_BYTES = 32 << 10  # of each stream in one read; earlier output is skipped
 MOST_LINES = 300  # likewise

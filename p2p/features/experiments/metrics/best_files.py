@@ -14,12 +14,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from p2p.job_folder.folder_scan import Stamp, open_quietly
+from p2p.snapshots import names
+from p2p.snapshots.listing.places import Listing, SnapshotPlaces
+from p2p.snapshots.restored import Contents
 from p2p.transfer.content import hash_file
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import Listing, SnapshotPlaces
-from p2p.worker.snapshots.restore import Contents
 
 MOST_FILES = 20
 SAVE_NS, SAVE_NS_PER_BYTE = 100_000_000, 100  # the time that may pass between the files of one save

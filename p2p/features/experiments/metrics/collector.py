@@ -29,9 +29,9 @@ from p2p.features.experiments.metrics.patterns import Matcher, Patterns
 from p2p.features.experiments.metrics.points import MetricPoints, Point
 from p2p.features.experiments.metrics.saved_values import History, SavedMetric, plain
 from p2p.features.experiments.metrics.source import MetricSource, UnreadableSource
+from p2p.snapshots.listing.places import CHECKPOINTS, plain_path, user_path
 from p2p.system.job_user import acting, as_node
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import CHECKPOINTS, plain_path, user_path
 
 log = logging.getLogger(__name__)
 

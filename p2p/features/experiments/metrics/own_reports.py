@@ -17,9 +17,9 @@ from coordination.jobs.experiments.number_text import unread_in, with_numbers
 from coordination.reads.experiments.curves import TOTALS, WHOLE, ReportedSample, numbers_of, step_name
 from p2p.features.experiments.metrics.endings import Endings
 from p2p.features.experiments.metrics.source import TOO_LONG, GrowingFileLines
+from p2p.job_folder.small_files import MAX_PROGRESS_BYTES, last_bytes, read_json
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.report_file import REPORTS, looks_valid, parse
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, last_bytes, read_json
 
 MOST_ENDINGS = 1_000  # names in one file; more than a job can have as metrics
 

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from p2p.features.experiments.metrics.printed_lines import Printed
+from p2p.job_folder.small_files import opened
 from p2p.runner.linux import process_tree
 from p2p.worker.reports.report_file import parse
-from p2p.worker.reports.small_files import opened
 
 FILE = ".ranks.json"  # by metric: the number of ranks, and how many values were read before that was known
 MOST_FILE_BYTES = 16 << 10

@@ -7,8 +7,8 @@ import os
 from typing import Protocol
 
 from coordination.reads.experiments.curves import ReportedSample
+from p2p.job_folder.small_files import opened
 from p2p.worker.reports.report_file import CHECKED_BYTES
-from p2p.worker.reports.small_files import opened
 
 BLOCK_BYTES = 128 << 10  # read in one step, which takes some tens of milliseconds at most
 LONGEST_LINE = 1 << 20

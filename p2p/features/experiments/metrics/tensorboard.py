@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from coordination.reads.experiments.curves import ReportedSample
 from p2p.features.experiments.metrics.source import BLOCK_BYTES, UnreadableSource
+from p2p.job_folder.small_files import opened
 from p2p.transfer.content import read_fully
-from p2p.worker.reports.small_files import opened
 
 IN_NAME = "tfevents"  # the rule by which TensorBoard recognizes its files
 LARGEST_EVENT = 4 << 20  # a larger one is an image, a graph or similar, and is skipped unread

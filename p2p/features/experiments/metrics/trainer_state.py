@@ -14,9 +14,9 @@ from typing import Any
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.reads.experiments.curves import ReportedSample, numbers_of
 from p2p.features.experiments.metrics.source import UnreadableSource
+from p2p.job_folder.small_files import opened
 from p2p.system.parsing import loads
 from p2p.transfer.content import read_fully
-from p2p.worker.reports.small_files import opened
 
 FILE = "trainer_state.json"
 MOST_BYTES = 32 << 20

@@ -25,10 +25,10 @@ from typing import Any
 
 from config.atomic_files import write_atomically
 from p2p.features.interactive.in_job import entry, terminals
+from p2p.job_folder.folder_layout import JUPYTER
 from p2p.runner.linux.processes import initial_environment
 from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all, in_thread
-from p2p.worker.folders.folder_layout import JUPYTER
 from p2p.worker.task_hosting import pipes, processes
 
 HOST = "127.0.0.1"

@@ -7,8 +7,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from p2p.job_folder.folder_layout import IDLE_WARNING
 from p2p.runner.linux import processes
-from p2p.worker.folders.folder_layout import IDLE_WARNING
 
 POLL_SECONDS = 0.5
 

@@ -5,6 +5,6 @@ inotify for the order of reads and writes, and access times for memory maps. The
 code that reads restored checkpoints must run before `ResumeChecks.start`.
 
 `checks` has the entry points. `restored` judges one attempt, with `roles` for the files that matter and
-`first_access` for the order of reads and writes. `advice` chooses the ``--resume-with`` that the warning suggests.
-`p2p.worker.to_leader.resume_reports` sends the result to the leader, which journals it.
+`p2p.snapshots.first_access` for the order of reads and writes. `advice` chooses the ``--resume-with`` that the warning
+suggests. `p2p.worker.to_leader.resume_reports` sends the result to the leader, which journals it.
 """

@@ -14,16 +14,16 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.filestore.storing.store import Missing, Store
+from p2p.job_folder.folder_scan import Stamp, read_manifest
 from p2p.runner.confinement.behalf import thread_time
+from p2p.snapshots.first_access import FirstAccess
+from p2p.snapshots.listing.places import Listing, SnapshotPlaces, user_path
+from p2p.snapshots.names import FileRole, role_of
+from p2p.snapshots.restored import Contents
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.reports.report_file import FLAGS
 from p2p.worker.snapshots.metrics import SnapshotMetrics
-from p2p.worker.snapshots.names import FileRole, role_of
-from p2p.worker.snapshots.places import Listing, SnapshotPlaces, user_path
-from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_check import advice, roles
-from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.resume_check.restored import RestoredFile, RestoredFiles, ResumeVerdict
 
 log = logging.getLogger(__name__)

@@ -14,12 +14,12 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.growth import TAIL_BYTES
-from p2p.worker.snapshots.names import FileRole, parent_of, role_of
-from p2p.worker.snapshots.places import Listing, SnapshotPlaces
+from p2p.job_folder.folder_scan import Stamp, open_quietly
+from p2p.snapshots.first_access import AccessKind, FirstAccess
+from p2p.snapshots.growth import TAIL_BYTES
+from p2p.snapshots.listing.places import Listing, SnapshotPlaces
+from p2p.snapshots.names import FileRole, parent_of, role_of
 from p2p.worker.snapshots.resume_check import roles
-from p2p.worker.snapshots.resume_check.first_access import AccessKind, FirstAccess
 
 MOST_FILES = 500  # of an attempt are observed: the newest of those that look most like checkpoints
 MOST_HELD = 32  # descriptors of an attempt, which keep the access times of deleted files

@@ -9,8 +9,8 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
-from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import FileRole, name_of, parent_of, role_of
+from p2p.snapshots import names
+from p2p.snapshots.names import FileRole, name_of, parent_of, role_of
 
 _COUNTER_WORDS = frozenset(b"checkpoint ckpt chkpt model weight state snapshot epoch step iter iteration".split())
 _TIME = rb"(?<!\d)(?:20[2-9]\d[-_.]?(?:0[1-9]|1[0-2])[-_.]?[0-3]\d|\d\d[-:_]\d\d[-:_]\d\d(?!\d)|1[6-9]\d{8})"

@@ -43,7 +43,7 @@ EXEMPT = {
 
 
 def sources() -> Iterator[tuple[str, ast.Module]]:
-    for folder in ("coordination", "p2p/worker", "p2p/features"):
+    for folder in ("coordination", "p2p/worker", "p2p/snapshots", "p2p/job_folder", "p2p/features"):
         for path in Path(ROOT, folder).rglob("*.py"):
             if MAKES_ADVICE.search(text := path.read_text()):
                 yield str(path.relative_to(ROOT)), ast.parse(text)

@@ -7,10 +7,10 @@ import stat
 import msgpack
 import pytest
 
+from p2p.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.transfer.tree import BadTree
-from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
-from tests.unit.p2p.worker.snapshots.attempt import Attempt
-from tests.unit.p2p.worker.snapshots.test_faithful_restore import MODES, populate
+from tests.unit.p2p.snapshots.attempt import Attempt
+from tests.unit.p2p.snapshots.test_faithful_restore import MODES, populate
 
 
 @pytest.mark.parametrize("paths", [[], [[]]], ids=["75a3d704", "2fa1dd11"])

@@ -17,8 +17,8 @@ from coordination.jobs.values import resume_arguments
 from coordination.queue.commands import ResumeCheck
 from coordination.reads import resume_warnings
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
 from p2p.worker.snapshots.resume_check.advice import suggest
+from p2p.worker.snapshots.resume_with import RestoredSaves, choose
 from tests.support import advice
 
 # What a job writes to, as its outputs, the start of a path in a listing, and that of an argument.

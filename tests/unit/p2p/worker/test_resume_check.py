@@ -14,15 +14,15 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.features.experiments.metric_watch import MetricWatch
+from p2p.job_folder.folder_scan import open_quietly
+from p2p.snapshots.first_access import FirstAccess
+from p2p.snapshots.restored import Contents
 from p2p.transfer.tree import Entry
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.folders.folder_scan import open_quietly
-from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_check import checks, restored, roles
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
-from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.to_leader.resume_reports import ResumeReports
 
 RESUMED, UNDECIDED, RESTARTED, UNKNOWN = (True, False), (False, False), (False, True), (None, False)

@@ -13,14 +13,14 @@ from coordination.jobs.values import output_paths
 from coordination.scheduling.fit import Offer
 from p2p.features.containers import job_copies
 from p2p.features.containers.applied import AppliedImage
+from p2p.job_folder import image_layout
 from p2p.runner.containers import entry_points, mount_points
 from p2p.runner.linux.processes import read_stat
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.writers import JobWriters, _on_host
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.writers import JobWriters, _on_host
-from p2p.worker.workspace import image_layout
 
 SCRIPTS = {
     "activate": 'source /opt/conda/bin/activate\nif [ $# = 0 ]; then exec bash; else exec "$@"; fi',

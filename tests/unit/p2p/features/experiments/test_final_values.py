@@ -8,9 +8,9 @@ from coordination.jobs.values import publish_if
 from coordination.leader.untrusted.formats import valid_metrics
 from p2p.client import run_calls
 from p2p.features.experiments import metric_files
-from p2p.worker.reports.small_files import read_json
-from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.restore import Contents
+from p2p.job_folder.small_files import read_json
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.restored import Contents
 from tests.unit.p2p.features.experiments.test_metric_watch import matcher, node  # noqa: F401 - fixtures
 
 PATTERN = {"win": r"win=(\S+)"}

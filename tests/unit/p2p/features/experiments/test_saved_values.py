@@ -18,12 +18,12 @@ from p2p.features.experiments.metrics import saved_values
 from p2p.features.experiments.metrics.metric import STARTS_LATE, AttemptStart, Metric
 from p2p.features.experiments.metrics.points import MetricPoints, Point
 from p2p.features.experiments.metrics.saved_values import SavedMetric
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.restored import Contents
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
 from p2p.worker.lifecycle import verdict
 from p2p.worker.reports import progress_log
-from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.restore import Contents
 from tests.support.resuming_trainer import SOURCES, Trainer, patterns
 from tests.unit.p2p.features.experiments.test_metric_watch import matcher, node  # noqa: F401 - fixtures
 

@@ -10,11 +10,11 @@ import pytest
 from coordination.queue.versions.published_paths import History
 from p2p.features.versions.save_times import SCAN_SECONDS
 from p2p.features.versions.saves import ServiceSaves
-from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.snapshots.places import DeclaredOutputs
-from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.storing.capture import Capture
-from tests.unit.p2p.worker.snapshots.attempt import START, Attempt, read
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.listing.places import DeclaredOutputs
+from p2p.snapshots.restored import Contents
+from p2p.snapshots.storing.into_store import Capture
+from tests.unit.p2p.snapshots.attempt import START, Attempt, read
 from tests.unit.p2p.worker.snapshots.conftest import _simulated_costs  # noqa: F401
 
 

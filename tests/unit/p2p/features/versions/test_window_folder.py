@@ -8,9 +8,9 @@ import pytest
 
 from p2p.features.versions.following import LINGER_SECONDS, LONGEST_LOAD_SECONDS, WindowFolder
 from p2p.runner.linux.processes import read_stat
+from p2p.snapshots.writers import JobWriters
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.writers import JobWriters
 
 
 def window(tmp_path, **given):

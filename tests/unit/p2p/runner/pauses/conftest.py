@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from p2p.runner.linux import groups, processes
+from p2p.snapshots import pausing
+from p2p.snapshots.pausing import Pauser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.inspection.processes import members
-from p2p.worker.snapshots import pausing
-from p2p.worker.snapshots.pausing import Pauser
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 from tests.support.pauses import local_pauser

@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from p2p.runner.linux import groups, processes
-from p2p.worker.snapshots import pausing
+from p2p.snapshots import pausing
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.pauses.conftest import FREEZER, RUNNER, python, until

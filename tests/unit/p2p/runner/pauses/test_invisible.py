@@ -14,9 +14,9 @@ import pytest
 from p2p.runner.linux import processes
 from p2p.runner.pauses import ptrace, restarts
 from p2p.runner.pauses.tracer import DEBUGGED
+from p2p.snapshots import pausing
 from p2p.worker.inspection import processes as inspection
 from p2p.worker.inspection import summary
-from p2p.worker.snapshots import pausing
 from tests.support.platforms.programs import lack, needs
 from tests.unit.p2p.runner.pauses.conftest import FREEZER, LOCAL, RUNNER, python, until
 

@@ -15,9 +15,9 @@ import pytest
 
 from p2p.runner.linux import processes
 from p2p.runner.pauses import stopping
+from p2p.snapshots import pausing
+from p2p.snapshots.pausing import Pause
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.snapshots import pausing
-from p2p.worker.snapshots.pausing import Pause
 from tests.support.platforms.programs import lack, needs
 from tests.unit.p2p.runner import test_confinement
 from tests.unit.p2p.runner.altered import altered

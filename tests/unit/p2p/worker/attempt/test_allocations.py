@@ -12,13 +12,13 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
+from p2p.job_folder.small_files import read_json
 from p2p.worker.attempt import allocations
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.reports.small_files import read_json
 
 LIMIT = 10_000
 

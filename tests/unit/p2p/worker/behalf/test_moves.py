@@ -10,13 +10,12 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.features.environments import earlier_bytecode
+from p2p.job_folder import job_moves
 from p2p.runner.confinement import behalf, landlock
+from p2p.snapshots.restore import ASIDE, RestoreSource, lay_out
 from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach
-from p2p.worker.folders import job_moves
 from p2p.worker.inputs import copies, hub_view
-from p2p.worker.snapshots.restore import ASIDE
-from p2p.worker.snapshots.restoring import snapshot_restore
 from tests.unit.p2p.worker.behalf.host import TOKEN
 from tests.unit.p2p.worker.behalf.test_races import stored
 
@@ -56,8 +55,7 @@ def test_restore_in_a_shared_folder_renames_old_and_new_files(host, monkeypatch)
         drafts.append(path.stat().st_ino)
 
     monkeypatch.setattr(store, "copy_object", noting)
-    files = SimpleNamespace(store=store, room=None)
-    snapshot_restore._lay_out(files, job, snapshot_restore._Source({0: tree.root}), ())
+    lay_out(store, None, job, RestoreSource({0: tree.root}), ())
     (aside,) = (host.shared / ASIDE).glob("*/out/a")
     assert (aside.stat().st_ino, (host.shared / "out/a").stat().st_ino) == (old, drafts[-1])
 

@@ -13,9 +13,9 @@ from coordination.errors import Refused
 from coordination.scheduling.fit import Offer
 from p2p.features.slurm import routes
 from p2p.features.slurm.in_job import control
+from p2p.job_folder import folder_paths
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.folders import folder_paths
 
 ECHOES = """
 import socket, sys

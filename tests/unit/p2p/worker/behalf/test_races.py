@@ -14,10 +14,15 @@ from p2p.features.experiments import metric_files
 from p2p.features.experiments.metrics.collector import MetricCollector
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.filestore.storing.store import Store
+from p2p.job_folder import folder_paths
+from p2p.job_folder.folder_scan import Stamp
 from p2p.runner.confinement import behalf
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.restore import BORROWED_FILE, Restore, RestoreSource, lay_out, read_borrowed
+from p2p.snapshots.restored import Contents
+from p2p.snapshots.storing.into_store import Capture
+from p2p.snapshots.storing.mirror import MirrorCopier
 from p2p.transfer.sending.scan import scan
-from p2p.worker.folders import folder_paths
-from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.folders.job_folders import JobFolders
 from p2p.worker.folders.overlays import OverlayMount
 from p2p.worker.hooks import Denied
@@ -25,11 +30,7 @@ from p2p.worker.inputs import copies
 from p2p.worker.lifecycle import reach_checks
 from p2p.worker.outputs import undeclared
 from p2p.worker.outputs.changes import ChangedPath
-from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.restore import Contents, Restore
-from p2p.worker.snapshots.restoring import same_path, snapshot_restore
-from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.mirror import MirrorCopier
+from p2p.worker.snapshots import same_path
 from p2p.worker.workspace import input_notes
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
@@ -60,7 +61,7 @@ def test_only_the_work_is_restricted_and_it_can_call_the_node(confining):
 def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(
     host, has_ended, memory_files, monkeypatch
 ):
-    monkeypatch.setattr("p2p.worker.snapshots.storing.staging.MEMORY_FILES", memory_files)
+    monkeypatch.setattr("p2p.snapshots.storing.into_store.MEMORY_FILES", memory_files)
     job = host.job()
     (job.outputs_folder / "sub").mkdir()
     host.swap(job.outputs_folder / "sub")
@@ -90,9 +91,9 @@ def test_restore_writes_nothing_through_a_link_in_a_shared_folder(host, monkeypa
         write(self, *arguments)
 
     monkeypatch.setattr(Restore, "_write", swap_and_write)
-    files, source = type("Files", (), {"store": store, "room": None}), snapshot_restore._Source({0: tree.root})
+    source = RestoreSource({0: tree.root})
     with suppress(PermissionError):
-        snapshot_restore._lay_out(files, job, source, ())
+        lay_out(store, None, job, source, ())
     assert (host.private / "key").exists() != host.confines
 
 
@@ -141,11 +142,11 @@ def test_copy_passes_only_to_jobs_of_its_user(host, monkeypatch, files):
 
 def test_node_neither_follows_links_nor_waits_for_pipes_in_the_jobs_folder(confining):
     job = confining.job()
-    for name in (input_notes.FILE, snapshot_restore.BORROWED_FILE, undeclared.KEEP_SCRIPT):
+    for name in (input_notes.FILE, BORROWED_FILE, undeclared.KEEP_SCRIPT):
         os.mkfifo(job.folder / name)
     (job.folder / undeclared.KEEP_LIST).symlink_to(confining.private / "token")
     undeclared._write_keep_script(job, job.work, [ChangedPath(b"name", 1, is_link=False)])
-    assert (input_notes.read(job.folder), snapshot_restore.read_borrowed(job)) == (([], {}), {})
+    assert (input_notes.read(job.folder), read_borrowed(job)) == (([], {}), {})
     assert (confining.private / "token").read_bytes() == TOKEN
 
 

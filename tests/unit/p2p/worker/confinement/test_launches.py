@@ -15,10 +15,10 @@ import uv
 
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.scratch import LOG, Scratch
+from p2p.job_folder.folder_paths import FolderView
 from p2p.runner.client import RunnerClient
 from p2p.system.job_user import JobUser
 from p2p.worker.folders import overlays
-from p2p.worker.folders.folder_paths import FolderView
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack, needs
 

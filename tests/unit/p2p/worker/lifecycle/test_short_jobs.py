@@ -9,14 +9,14 @@ import pytest
 
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
+from p2p.snapshots.listing import uploaded_project
+from p2p.snapshots.storing.into_store import STAGING
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.worker.lifecycle import job_files
-from p2p.worker.snapshots import uploaded_project
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.metrics import SnapshotMetrics
-from p2p.worker.snapshots.storing.capture import STAGING
 from tests.support.patience import HUNG
 from tests.unit.p2p.worker.parts import new_finisher, new_job_files, new_preparer
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node

@@ -7,11 +7,11 @@ import os
 import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
+from p2p.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.inputs.input_times import TimesReader
 from p2p.worker.outputs.job_outputs import outputs_of
 from p2p.worker.outputs.undeclared import UndeclaredFiles
-from p2p.worker.snapshots.doubts.evidence import ProcessEnd
-from tests.unit.p2p.worker.snapshots.attempt import Attempt
+from tests.unit.p2p.snapshots.attempt import Attempt
 
 
 @pytest.mark.parametrize(

@@ -18,8 +18,8 @@ from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.storing.loans import LARGE_BYTES, can_stay_open
 from p2p.filestore.storing.store import Store
 from p2p.transfer.parts import Parts
-from p2p.worker.snapshots.storing.own_copies import OwnCopies
-from tests.unit.p2p.worker.snapshots.attempt import Attempt
+from p2p.worker.snapshots.snapshot_copies import OwnCopies
+from tests.unit.p2p.snapshots.attempt import Attempt
 
 SAVE = LARGE_BYTES + 1_000_000
 RESERVE = SAVE // 8

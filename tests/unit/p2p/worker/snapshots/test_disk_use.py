@@ -12,12 +12,13 @@ from coordination.queue.tables.snapshots import COMPLETED
 from p2p.filestore.freeing import job_room
 from p2p.filestore.freeing.cleaner import NoRoom
 from p2p.filestore.storing.store import Store
+from p2p.snapshots.restore import Restore
+from p2p.snapshots.restored import contents_of
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.restore import Restore, contents_of
-from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from tests.unit.p2p.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, roots_of, used_bytes, weights
 
 pytestmark = pytest.mark.system

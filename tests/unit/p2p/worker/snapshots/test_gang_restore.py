@@ -11,13 +11,13 @@ from coordination.leader.snapshots.offers import FUTILE
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.storing.store import Store
+from p2p.snapshots.restore import read_borrowed
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
-from p2p.worker.snapshots import snapshot_copies
-from p2p.worker.snapshots.restoring import snapshot_restore
-from p2p.worker.snapshots.restoring.member_trees import LEAST_BYTES
+from p2p.worker.snapshots import restoring, snapshot_copies
+from p2p.worker.snapshots.restoring import LEAST_BYTES
 from tests.support.warning_texts import text_of
-from tests.unit.p2p.worker.snapshots.attempt import read
+from tests.unit.p2p.snapshots.attempt import read
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 SHARDS = [os.urandom(LEAST_BYTES), os.urandom(LEAST_BYTES)]
@@ -75,7 +75,7 @@ class Member(Node):
 
 @pytest.fixture
 def node(tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshot_restore, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(restoring, "PATIENCE_SECONDS", 0)
     return Member(tmp_path)
 
 
@@ -86,7 +86,7 @@ async def test_survivor_does_not_download_the_files_in_its_earlier_folder(node, 
     job = node.job(0, node.snapshot({"c/0": SHARDS[0]}, {"c/1": SHARDS[1]}))
     write(earlier := job.folder.with_name("a.1") / "work", {"c/0": SHARDS[0]})
     write(earlier, {"c/1": left}) if left else os.mkfifo(earlier / "c/1")
-    await snapshot_restore.restore(node, job, [])
+    await restoring.restore(node, job, [])
     assert (node.received, read(job.work)) == (lacking * LEAST_BYTES, {"c/0": SHARDS[0], "c/1": SHARDS[1]})
 
 
@@ -99,27 +99,25 @@ async def test_trees_of_members_are_fetched_at_the_same_time(node):
 
     node.ensure = together
     async with asyncio.timeout(20):
-        await snapshot_restore.restore(node, node.job(0, node.snapshot({"0": b"0"}, {"1": b"1"})), [])
+        await restoring.restore(node, node.job(0, node.snapshot({"0": b"0"}, {"1": b"1"})), [])
 
 
 async def test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_ones(node):
     snapshot = node.snapshot({"src/train.py": b"code", "c/0": SHARDS[0], "log": b"0"}, {"c/1": SHARDS[1], "log": b"1"})
     job = node.job(1, snapshot, restore="own")
     write(job.work, {"src/train.py": b"code", "log": b"uploaded", "deleted": b"by the job"})
-    await snapshot_restore.restore(node, job, [])
+    await restoring.restore(node, job, [])
     assert (node.received, read(job.work)) == (
         LEAST_BYTES + 1,
         {"src/train.py": b"code", "c/1": SHARDS[1], "log": b"1"},
     )
-    assert {b"declared/src/train.py", b"declared/c/1"} & snapshot_restore.read_borrowed(job).keys() == {
-        b"declared/src/train.py"
-    }
+    assert {b"declared/src/train.py", b"declared/c/1"} & read_borrowed(job).keys() == {b"declared/src/train.py"}
 
 
 async def test_member_with_own_restore_falls_back_when_another_members_files_are_lost(node):
     newest, older = node.snapshot({"0": b"new"}, {"1": b"new"}), node.snapshot({"0": b"old"}, {"1": b"old"})
     job, node.lost = node.job(1, newest, older, restore="own"), {newest["members"][0]["root"]}
-    _, warnings = await snapshot_restore.restore(node, job, [])
+    _, warnings = await restoring.restore(node, job, [])
     assert read(job.work) == {"1": b"old"}
     assert "from an older snapshot" in text_of(warnings)
 
@@ -132,7 +130,7 @@ async def test_member_with_own_restore_does_not_fall_back_if_its_files_are_lost_
     job = node.job(1, node.snapshot({"0": b"new"}, {"1": b"new"}), node.snapshot({"0": b"old"}), restore="own")
     node.ensure = lose
     with pytest.raises(Unavailable, match="other ranks"):
-        await snapshot_restore.restore(node, job, [])
+        await restoring.restore(node, job, [])
 
 
 @pytest.mark.parametrize(
@@ -163,7 +161,7 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
     async def futile(offers):
         return SnapshotReceipt([0], 0, [FUTILE])
 
-    monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
+    monkeypatch.setattr("p2p.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), {"n1", "n2"}
     await node.save(job, name="step-1")
     node.replicate, node.offer_snapshots = never, futile
@@ -179,7 +177,7 @@ async def test_next_snapshot_does_not_follow_an_outputs_tree_that_another_node_h
         is_shared = [entry.path for entry in node.store.tree(root).entries] == [b"config"]
         return TreeCopies(["n1", *(["n2"] if is_shared else near)], 2, [])
 
-    monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
+    monkeypatch.setattr("p2p.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), {"n1", "n2", "n3"}
     node.replicate, asked = replicate, set()
     (job.outputs_folder / "config").write_text("the same on all ranks")

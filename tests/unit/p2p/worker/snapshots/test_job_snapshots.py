@@ -24,18 +24,18 @@ from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
+from p2p.snapshots.doubts import rhythm
 from p2p.transfer.download import Unavailable
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.lifecycle import job_files
 from p2p.worker.lifecycle.results import result_of
 from p2p.worker.snapshots import job_snapshots, snapshot_copies
-from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from tests.support.patience import HUNG
 from tests.support.warning_texts import text_of
+from tests.unit.p2p.snapshots.attempt import read
 from tests.unit.p2p.worker.parts import new_finisher, new_job_files
-from tests.unit.p2p.worker.snapshots.attempt import read
 
 
 class Node:
@@ -150,7 +150,7 @@ class Node:
 @pytest.fixture
 async def node(tmp_path, monkeypatch, quick_retries):
     monkeypatch.setattr(rhythm, "LONGEST_QUIET_SECONDS", 0)
-    monkeypatch.setattr("p2p.worker.snapshots.timing.LONGEST_QUIET_SECONDS", -math.inf)
+    monkeypatch.setattr("p2p.snapshots.timing.LONGEST_QUIET_SECONDS", -math.inf)
     return Node(tmp_path)
 
 

@@ -7,12 +7,12 @@ import shlex
 import pytest
 
 from coordination.jobs.values.resume_arguments import appended
+from p2p.snapshots.restored import Contents
 from p2p.transfer.tree import Entry
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.restoring import resuming
-from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
+from p2p.worker.snapshots import resume_with
+from p2p.worker.snapshots.resume_with import RestoredSaves, choose
 
 FILES = {
     b"declared/out/last.pt": 5,
@@ -121,6 +121,6 @@ def test_members_of_a_gang_agree_although_their_times_differ():
 def test_file_that_is_older_than_the_job_does_not_count_in_a_directory_of_the_host(tmp_path):
     description = {"cwd": str(tmp_path), "output_paths": ["out"], "resume_with": ["out/*"]}
     job = LocalJob(id="000000010" + "a" * 12, attempt=2, spec=ClaimedSpec(description), directory=str(tmp_path / "job"))
-    assert resuming.choose_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {}) == ([], [])
-    chosen = resuming.choose_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
+    assert resume_with.choose_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {}) == ([], [])
+    chosen = resume_with.choose_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
     assert chosen == (["out/own.pt"], [])

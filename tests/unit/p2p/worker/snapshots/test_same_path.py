@@ -18,18 +18,19 @@ from config.settings import WorkerSettings
 from coordination.jobs.limits import INPUT_MODE
 from coordination.queue.tables.snapshots import Recorded
 from coordination.scheduling.fit import Offer
+from p2p.job_folder import folder_paths
 from p2p.runner.linux.processes import mark_of, read_stat
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.manifest import SnapshotManifest
+from p2p.snapshots.writers import JobWriters
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.folders import folder_paths, job_folders, overlays
+from p2p.worker.folders import job_folders, overlays
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.lifecycle.preparing import record
+from p2p.worker.snapshots import same_path
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.manifest import SnapshotManifest
-from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.restoring import same_path, stored_paths
-from p2p.worker.snapshots.writers import JobWriters
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
@@ -190,7 +191,7 @@ async def test_member_of_a_gang_has_its_own_path_and_reaches_its_files_by_that_o
     ],
 )
 async def test_path_is_kept_only_if_the_restored_state_names_it(hosts, monkeypatch, name, content, is_named):
-    monkeypatch.setattr(stored_paths, "END_BYTES", 1_000)
+    monkeypatch.setattr(same_path, "END_BYTES", 1_000)
     monkeypatch.setattr(overlays, "probe_view", lambda view, user: "")
     first = await hosts.prepare("a", ":")
     file, data = first.checkpoints_folder / name, content(first.work)

@@ -7,13 +7,13 @@ import shutil
 
 import pytest
 
+from p2p.snapshots.listing import uploaded_project
+from p2p.snapshots.restored import Contents
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.worker.folders import overlays
 from p2p.worker.outputs.outside_files import OutsideFiles
 from p2p.worker.outputs.undeclared import UndeclaredFiles
-from p2p.worker.snapshots import uploaded_project
-from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.restoring import same_path
+from p2p.worker.snapshots import same_path
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.conftest import confining  # noqa: F401
 from tests.unit.p2p.worker.snapshots.test_same_path import hosts  # noqa: F401

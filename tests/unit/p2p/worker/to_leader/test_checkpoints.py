@@ -13,11 +13,11 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.commands import Began
 from coordination.scheduling.fit import Offer
+from p2p.job_folder.small_files import MAX_CHECKPOINT_BYTES
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES
 from p2p.worker.to_leader.checkpoints import BATCH_BYTES, INTERVAL_SECONDS, Checkpoints
 
 

@@ -11,12 +11,12 @@ from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.source_folder import SourceFolder
 from p2p.features.components.delivery.volumes import EditionReader
 from p2p.filestore.storing.store import Store
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.listing.places import OneFolder
+from p2p.snapshots.storing.into_store import Capture
 from p2p.transfer.sending.scan import scan
-from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS
-from p2p.worker.snapshots.places import OneFolder
-from p2p.worker.snapshots.storing.capture import Capture
-from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from tests.unit.p2p.snapshots.attempt import Attempt, read
 
 
 def uploaded(folder, files):

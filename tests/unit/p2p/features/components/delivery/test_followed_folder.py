@@ -19,20 +19,20 @@ from p2p.features.components.delivery.cutting import Cutter
 from p2p.features.components.delivery.editions import EditionFile, Notes
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.volumes import Volumes
+from p2p.job_folder import job_moves
 from p2p.runner.confinement import landlock
 from p2p.runner.linux.processes import read_stat
+from p2p.snapshots.listing.places import SnapshotPlaces
+from p2p.snapshots.restored import contents_of
+from p2p.snapshots.storing.files import SnapshotContents, StagingFolder
+from p2p.snapshots.writers import JobWriters
 from p2p.system.reach import Reach
 from p2p.transfer.tree import BadTree, Entry
-from p2p.worker.folders import job_moves
 from p2p.worker.outputs import changes
-from p2p.worker.snapshots.places import SnapshotPlaces
-from p2p.worker.snapshots.restore import contents_of
-from p2p.worker.snapshots.storing.files import SnapshotContents, StagingFolder
-from p2p.worker.snapshots.writers import JobWriters
 from tests.support.pauses import local_pauser
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
-from tests.unit.p2p.worker.snapshots.attempt import read
-from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, saved_in
+from tests.unit.p2p.snapshots.attempt import read
+from tests.unit.p2p.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, saved_in
 
 pytestmark = pytest.mark.system
 SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "7"))

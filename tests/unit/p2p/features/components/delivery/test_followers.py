@@ -10,12 +10,12 @@ import pytest
 from coordination.leader.components.following import FollowerNews
 from p2p.features.components.delivery import followers
 from p2p.filestore.freeing.cleaner import NoRoom
+from p2p.snapshots.writers import JobWriters
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.snapshots.writers import JobWriters
 from tests.support.patience import HUNG
-from tests.unit.p2p.worker.snapshots.attempt import read
+from tests.unit.p2p.snapshots.attempt import read
 
 pytestmark = pytest.mark.system
 MISSING = "0" * 64

@@ -13,9 +13,9 @@ from contextlib import closing
 import pytest
 
 from p2p.features.components.delivery import cutting, growing_files
+from p2p.snapshots.storing import mirror
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.worker.snapshots.storing import mirror
-from tests.unit.p2p.worker.snapshots.attempt import PID, read
+from tests.unit.p2p.snapshots.attempt import PID, read
 
 pytestmark = pytest.mark.system
 

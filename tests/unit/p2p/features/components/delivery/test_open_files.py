@@ -18,7 +18,7 @@ from p2p.features.components.delivery import cutting
 from p2p.features.components.sqlite import in_place
 from p2p.filestore.storing.store import Missing
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
-from tests.unit.p2p.worker.snapshots.attempt import read
+from tests.unit.p2p.snapshots.attempt import read
 
 pytestmark = pytest.mark.system
 

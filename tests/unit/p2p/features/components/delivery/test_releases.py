@@ -11,7 +11,7 @@ from p2p.features.components.delivery import releases, roles
 from p2p.features.components.delivery.releases import Releases
 from p2p.features.components.delivery.roles import FollowedRole
 from p2p.features.components.delivery.volumes import EditionReader
-from tests.unit.p2p.worker.snapshots.attempt import read
+from tests.unit.p2p.snapshots.attempt import read
 
 pytestmark = pytest.mark.system
 

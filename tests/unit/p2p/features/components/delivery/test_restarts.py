@@ -14,7 +14,7 @@ from p2p.features.components.delivery import in_snapshots
 from p2p.features.components.delivery.repetitions import SourceWentBack
 from tests.unit.p2p.features.components.delivery.folders import Follower
 from tests.unit.p2p.features.components.delivery.test_followed_folder import SEEDS
-from tests.unit.p2p.worker.snapshots.attempt import read
+from tests.unit.p2p.snapshots.attempt import read
 
 pytestmark = pytest.mark.system
 

@@ -4,13 +4,13 @@ import pytest
 
 from p2p.filestore.storing import objects, store
 from p2p.runner.linux import processes
-from p2p.worker.snapshots import watcher
+from p2p.snapshots import capture
 
 
 @pytest.fixture(autouse=True)
 def _simulated_costs(monkeypatch):
     """Replace the fixture of the folder above, because real programs need the real waits for a timestamp's tick."""
-    monkeypatch.setattr(watcher, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(capture, "thread_time", lambda: 0.0)
     for module in (store, objects):
         monkeypatch.setattr(module, "sync_all", lambda paths, near: None)
 

@@ -8,15 +8,14 @@ from functools import cache
 from random import Random
 
 from p2p.runner.linux import processes
+from p2p.snapshots import formats, names
+from p2p.snapshots.doubts import judge
+from p2p.snapshots.doubts.evidence import Doubt
+from p2p.snapshots.doubts.open_files import OpenFiles
+from p2p.snapshots.growth import Growth
+from p2p.snapshots.instant import Instants, PauseChoice
+from p2p.snapshots.storing.mirror import FileCopy
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.worker.snapshots import formats, names
-from p2p.worker.snapshots.doubts import judge
-from p2p.worker.snapshots.doubts.evidence import Doubt
-from p2p.worker.snapshots.doubts.open_files import OpenFiles
-from p2p.worker.snapshots.growth import Growth
-from p2p.worker.snapshots.instant.pause_choice import PauseChoice
-from p2p.worker.snapshots.instant.tries import Instants
-from p2p.worker.snapshots.storing.file_copy import FileCopy
 from tests.unit.p2p.worker.snapshots.real_programs.launchers import EPOLL_SCRIPT
 
 SHARES = (0.1, 0.5, 0.9, 1.0)  # of the questions that one classifier answers with yes

@@ -7,14 +7,14 @@ from unittest.mock import patch
 
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.capture import SnapshotWatcher
+from p2p.snapshots.listing.places import OneFolder
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import job_snapshots
-from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.places import OneFolder
-from p2p.worker.snapshots.watcher import SnapshotWatcher
 from tests.support.pauses import local_pauser
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
 

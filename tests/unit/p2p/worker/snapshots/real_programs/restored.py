@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from p2p.snapshots.listing.places import plain_path
+from p2p.snapshots.restored import contents_of
 from p2p.transfer.durable import delete
-from p2p.worker.snapshots.places import plain_path
-from p2p.worker.snapshots.restore import contents_of
 
 from .contents import SPARSE_BYTES
 from .node import Node

@@ -14,9 +14,9 @@ import pytest
 
 from coordination.queue import commands as c
 from p2p.filestore.storing.store import Store
+from p2p.snapshots import pausing, timing
+from p2p.snapshots.doubts import judge
 from p2p.transfer.durable import delete
-from p2p.worker.snapshots import pausing, timing
-from p2p.worker.snapshots.doubts import judge
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import needs
 from tests.unit.coordination.drive import new_job

@@ -17,12 +17,12 @@ from pathlib import Path
 
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.runner.linux import process_tree, processes
+from p2p.snapshots import timing
+from p2p.snapshots.capture import LOGS_SECONDS
+from p2p.snapshots.doubts.evidence import ProcessEnd
+from p2p.snapshots.instant import TRIES_PAUSED, UNPAUSED_SECONDS
+from p2p.snapshots.pace import IDLE_SECONDS
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.snapshots import timing
-from p2p.worker.snapshots.doubts.evidence import ProcessEnd
-from p2p.worker.snapshots.instant.failures import TRIES_PAUSED, UNPAUSED_SECONDS
-from p2p.worker.snapshots.pace import IDLE_SECONDS
-from p2p.worker.snapshots.watcher import LOGS_SECONDS
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG, patient
 from tests.unit.p2p.worker.snapshots.real_programs import launchers
