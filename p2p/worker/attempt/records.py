@@ -167,7 +167,7 @@ class Resumption:
     continues_from: float = 0.0  # when the restored work was saved to which it has added (`new_work`)
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
-    faults: RestoredFaults = NO_FAULTS  # the `watcher` of its snapshots sets this, once its process has succeeded
+    faults: RestoredFaults = NO_FAULTS  # `p2p.snapshots.capture` sets this, once its process has succeeded
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ from p2p.snapshots.listing.places import DeclaredOutputs
 from p2p.snapshots.restored import Contents
 from p2p.snapshots.storing.into_store import Capture
 from tests.unit.p2p.snapshots.attempt import START, Attempt, read
-from tests.unit.p2p.worker.snapshots.conftest import _simulated_costs  # noqa: F401
+from tests.unit.p2p.snapshots.conftest import _simulated_costs  # noqa: F401
 
 
 class Service(Attempt):

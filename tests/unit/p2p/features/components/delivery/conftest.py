@@ -2,7 +2,7 @@ import pytest
 
 from p2p.features.components.delivery import source_folder
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source
-from tests.unit.p2p.worker.snapshots.conftest import _simulated_costs  # noqa: F401 - a fixture
+from tests.unit.p2p.snapshots.conftest import _simulated_costs  # noqa: F401 - a fixture
 
 
 @pytest.fixture(autouse=True)
