@@ -1,7 +1,7 @@
 """Finds the paths that a running service has saved, stores each as a tree, and deletes the old ones. Blocks.
 
 The invariant: a stored path is a state that the path really had, with none of its files open for writing or visibly cut
-off. The capture is that of snapshots (`p2p.worker.snapshots.instant`). Only the moment is a guess (`save_times`). A
+off. The capture is that of snapshots (`p2p.snapshots.instant`). Only the moment is a guess (`save_times`). A
 path is deleted only if it is still as it was published.
 """
 

@@ -1,7 +1,7 @@
 """Restores each attempt on this node from a snapshot, schedules its own snapshots, and offers them to the leader.
 
 **A snapshot counts only once the leader has recorded it, and a running job's is offered only once another node has
-it.** The loss of this machine then cannot take the snapshot from which the next attempt is told to start.
+it.** The loss of this machine then cannot take the snapshot from which the next attempt would start.
 
 The worker calls `JobSnapshots` at three points in the life of an attempt:
 

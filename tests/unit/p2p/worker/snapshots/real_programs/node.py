@@ -76,7 +76,7 @@ class Node:
 
     def observe(self, folder):
         with patch.object(job_snapshots, "FileActivity", self._activity):
-            return asyncio.run(self.snapshots.observe(OneFolder(self.job, folder)))
+            return asyncio.run(self.snapshots.observe(self.job, OneFolder(self.job, folder)))
 
     def _activity(self, *arguments, **options):
         return FileActivity(*arguments, **options | {"started": 0.0, "clock": self._clock})
