@@ -8,9 +8,8 @@ delay, a node or a snapshot, because it can be wrong for a program that we have 
 The facts have two sources:
 
 - `standings` reads the queue. A `JobStanding` has the job's retry policy, its earlier retries, and what its newest
-  attempt has done according to its snapshots. The node reports there what it has observed
-  (`p2p.worker.snapshots.progress`), and which files it takes for checkpoints (`p2p.worker.snapshots.new_work`). A
-  changed ``checkpoint.json`` counts as both.
+  attempt has done according to its snapshots. The node reports there what it has observed, and which files it takes
+  for checkpoints (`p2p.snapshots.new_work`). A changed ``checkpoint.json`` counts as both.
 - `signs_of` reads the `details` of the attempt's result. The worker builds those with `details_of`, and the leader
   checks them on arrival with `with_valid_details`. These functions do no I/O.
 """

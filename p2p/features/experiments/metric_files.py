@@ -15,13 +15,13 @@ import msgpack
 from p2p.features.experiments.metrics import best_files, file_sources, saved_values
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
+from p2p.job_folder.folder_scan import UNKNOWN, Stamp, read_manifest, walk
+from p2p.snapshots import names
+from p2p.snapshots.listing.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces, list_place
+from p2p.snapshots.restored import Contents
 from p2p.system.job_user import acting
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.outputs import changes
-from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces, list_place
-from p2p.worker.snapshots.restore import Contents
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
 INHERITED = "metrics.inherited"  # likewise: the history of its snapshot, and checksums of what was restored
@@ -39,10 +39,12 @@ def record_start(job: LocalJob, contents: Contents | None = None) -> None:
 def _record_start(job: LocalJob, contents: Contents | None) -> None:
     if found := _versions(_in_places(SnapshotPlaces(job).all)):
         (job.folder / MANIFEST).write_bytes(msgpack.packb(found))
-    if contents is not None and contents.history:
+    if contents is not None and contents.metric_values:
         checksums = file_sources.checksums(_oldest_first(found), MOST_FILES)
         by_path = {os.fsencode(path): sums for path, sums in checksums.items()}
-        (job.folder / INHERITED).write_bytes(msgpack.packb([contents.history, by_path, best_files.restored(contents)]))
+        (job.folder / INHERITED).write_bytes(
+            msgpack.packb([contents.metric_values, by_path, best_files.restored(contents)])
+        )
 
 
 def inherited(job: LocalJob) -> tuple[saved_values.History | None, dict[str, bytes], best_files.BestFiles | None]:

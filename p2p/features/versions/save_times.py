@@ -12,8 +12,8 @@ from collections import Counter, deque
 from collections.abc import Set
 from dataclasses import dataclass, field
 
-from p2p.worker.snapshots import names, timing
-from p2p.worker.snapshots.doubts.open_files import is_model
+from p2p.snapshots import names, timing
+from p2p.snapshots.doubts.open_files import is_model
 
 SCAN_SECONDS = 0.25
 LEAST_REST_SECONDS = 1.0  # a program that fails in the middle of a save has usually exited by then
@@ -32,8 +32,8 @@ class Save:
     @property
     def parts(self) -> Counter[bytes]:
         """What the next save probably has too. Numbered files count as one, unless they are shards."""
-        counts = Counter(map(names.series_of, self.files))
-        return Counter({series: count if names.is_shard(series) else 1 for series, count in counts.items()})
+        counts = Counter(map(names.sequence_of, self.files))
+        return Counter({sequence: count if names.is_shard(sequence) else 1 for sequence, count in counts.items()})
 
 
 @dataclass

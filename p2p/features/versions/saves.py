@@ -1,7 +1,7 @@
 """Finds the paths that a running service has saved, stores each as a tree, and deletes the old ones. Blocks.
 
 The invariant: a stored path is a state that the path really had, with none of its files open for writing or visibly cut
-off. The capture is that of snapshots (`p2p.worker.snapshots.instant`). Only the moment is a guess (`save_times`). A
+off. The capture is that of snapshots (`p2p.snapshots.instant`). Only the moment is a guess (`save_times`). A
 path is deleted only if it is still as it was published.
 """
 
@@ -19,18 +19,17 @@ from coordination.jobs.values.output_paths import has_wildcard
 from coordination.queue.commands import SavedPath
 from coordination.queue.versions.making import SaveHistory
 from p2p.features.versions.save_times import LEAST_REST_SECONDS, SCAN_SECONDS, Habits, Save
+from p2p.job_folder.folder_scan import Stamp
+from p2p.snapshots import names, published, timing
+from p2p.snapshots.activity import FileActivity
+from p2p.snapshots.followed import InheritedFiles
+from p2p.snapshots.instant import CaptureSubject, Instants, Pieces
+from p2p.snapshots.listing.places import DECLARED, Listing, user_path
+from p2p.snapshots.storing.files import ChangedSinceListing, SnapshotContents
+from p2p.snapshots.storing.into_store import Capture
+from p2p.snapshots.writers import JobWriters
 from p2p.transfer.durable import delete
-from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.outputs import output_times
-from p2p.worker.snapshots import names, published, timing
-from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.snapshots.followed import InheritedFiles
-from p2p.worker.snapshots.instant.subject import CaptureSubject, Pieces
-from p2p.worker.snapshots.instant.tries import Instants
-from p2p.worker.snapshots.places import DECLARED, Listing, user_path
-from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
-from p2p.worker.snapshots.writers import JobWriters
 
 MOST_AT_ONCE = 50
 PAUSE_SHARE = 0.05

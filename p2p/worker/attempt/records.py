@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
+from p2p.snapshots.job import RestoredFaults
 from p2p.worker.gpu.accounting import CpuWork
 from p2p.worker.gpu.devices import Fault
 
@@ -151,13 +152,6 @@ class AttemptProgress:
     hang: str = ""  # `hang_watch`: the evidence, while it is suspected to hang
 
 
-class RestoredFaults(NamedTuple):
-    """Why the restored files keep the result from being whole, and the exit code of an earlier failure that stands."""
-
-    problems: Sequence[str] = ()
-    exit_code: int | None = None
-
-
 NO_FAULTS = RestoredFaults()
 
 
@@ -173,7 +167,7 @@ class Resumption:
     continues_from: float = 0.0  # when the restored work was saved to which it has added (`new_work`)
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
-    faults: RestoredFaults = NO_FAULTS  # the `watcher` of its snapshots sets this, once its process has succeeded
+    faults: RestoredFaults = NO_FAULTS  # `p2p.snapshots.capture` sets this, once its process has succeeded
 
 
 @dataclass(slots=True)

@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
+from p2p.snapshots.listing.places import Listing
+from p2p.snapshots.restored import Contents
+from p2p.snapshots.trees import Metrics
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.restore import Contents
-
-
-class Metrics(NamedTuple):
-    """The job's metrics for a snapshot: all values for its tree, and their summary for the queue."""
-
-    history: bytes = b""
-    summary: str = ""
 
 
 class SnapshotMetrics:
@@ -27,7 +19,7 @@ class SnapshotMetrics:
         """Whether the node itself reads files of this name."""
         return False
 
-    def has_series(self, contents: Contents) -> bool:
+    def has_several_values(self, contents: Contents) -> bool:
         """Whether a restored snapshot has several values of a metric."""
         return False
 

@@ -10,7 +10,7 @@ import enum
 import re
 
 from p2p.features.components.delivery.editions import EditionFile, FileChangeKind
-from p2p.worker.snapshots import names
+from p2p.snapshots import names
 
 
 class FollowedRole(enum.Enum):
@@ -52,4 +52,4 @@ def role_by_word(path: bytes) -> FollowedRole | None:
 
 
 def is_numbered(path: bytes) -> bool:
-    return b"#" in names.series_of(path)
+    return b"#" in names.sequence_of(path)
