@@ -146,12 +146,13 @@ class Folder(NamedTuple):
     name: str
     failed: bool
     has_results: bool = False  # that were too large to store
-    has_only_copy: bool = False  # of files that a warning or an error refers to
+    has_only_copy: bool = False  # of files that a warning or an error refers to, or nothing says that it has none
+    is_unverified: bool = False  # an earlier release has left it, and may not have marked an only copy
 
     @property
     def is_disposable(self) -> bool:
         """Whether a lack of space may delete it without the user's command."""
-        return not (self.has_results or self.has_only_copy)
+        return not (self.has_results or self.has_only_copy or self.is_unverified)
 
     @property
     def worth(self) -> tuple[bool, bool]:
@@ -160,10 +161,10 @@ class Folder(NamedTuple):
 
 
 def folders_to_free(sizes: Mapping[Folder, Space], lacking: Space) -> list[Folder]:
-    """The oldest folders go first, then recent failures, and those with an only copy last."""
+    """The oldest folders go first, then recent failures, then unverified ones, and those with an only copy last."""
     oldest_first = sorted(sizes)
     failures = {*[folder for folder in oldest_first if folder.failed and folder.is_disposable][-PROTECTED_FAILURES:]}
-    ordered = sorted(oldest_first, key=lambda folder: (folder.worth, folder in failures))
+    ordered = sorted(oldest_first, key=lambda folder: (folder.worth, folder.is_unverified, folder in failures))
     return first_to_free(((folder, sizes[folder]) for folder in ordered), lacking)
 
 

@@ -245,7 +245,9 @@ def _make_job_files(
         gpus=gpus,
     )
     outside = OutsideFiles(undeclared, runner_pid, allocations.jobs)
-    return AttemptFiles(files, folders, snapshots, hooks, undeclared=undeclared, outside=outside)
+    return AttemptFiles(
+        files, folders, snapshots, hooks, undeclared=undeclared, outside=outside, outcomes=allocations.folder_outcomes
+    )
 
 
 def _core_hooks(node: NodeParts, worker: WorkerPullLoop, logs: JobLogs) -> Iterator[AttemptHook]:

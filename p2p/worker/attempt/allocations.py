@@ -19,7 +19,7 @@ from p2p.worker.attempt.occupancy import Occupancy
 from p2p.worker.attempt.phases import FINISHED
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.folders import folder_paths
-from p2p.worker.folders.job_folders import FolderSizes, JobFolders
+from p2p.worker.folders.job_folders import FolderOutcomes, FolderSizes, JobFolders
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import GpuReading, NodeGpuReading, free_mb, unattributed_mb
 from p2p.worker.gpu.occupants import in_words
@@ -54,10 +54,11 @@ class Allocations:
         # finished jobs with GPUs, until they are recorded
         self.gave_back: deque[LocalJob] = deque(maxlen=MAX_GAVE_BACK)
         self.folder_sizes = FolderSizes(folder)
-        self._folders = JobFolders(folder, self.folder_sizes)
+        self.folder_outcomes = FolderOutcomes(folder)
+        self._folders = JobFolders(folder, self.folder_sizes, self.folder_outcomes)
         self.disk_free_mb = total.disk_mb  # as last measured, since jobs write
-        self.disk_room: int | None = None  # likewise; see `agent.disk_guard`
-        self.awaits_room = False  # see `agent.full_disk`
+        self.disk_room: int | None = None  # likewise; see `p2p.worker.disk.disk_guard`
+        self.awaits_room = False  # see `p2p.worker.disk.full_disk`
         self._is_measured_full = False
         self.user, self.confinement = user, confinement
 

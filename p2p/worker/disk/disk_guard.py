@@ -92,7 +92,7 @@ class FinishedFolders:
     def __init__(self, allocations: Allocations, logs: JobLogs) -> None:
         self._allocations = allocations
         self._logs = logs
-        self._folders = JobFolders(allocations.folder, allocations.folder_sizes)
+        self._folders = JobFolders(allocations.folder, allocations.folder_sizes, allocations.folder_outcomes)
         self._lock = threading.Lock()
         self._estimate = 0
         self._estimate_expires_at = 0.0

@@ -1,8 +1,18 @@
-"""Measures the folders of finished attempts, and deletes those that `coordination.space.node_plan` chooses. Blocks.
+"""Records the outcomes of finished attempts, measures their folders, and deletes those that
+`coordination.space.node_plan` chooses. Blocks.
 
-The folder's own metadata records the outcome, which survives restarts and costs no inode. Its mtime is the finish time,
-the sticky bit means that the attempt failed, and the set-user-ID bit that it holds results that were too large to keep.
-The set-group-ID bit means that a warning or an error refers to files that are only there.
+**A folder that has the only copy of a file is never disposable**, so a lack of space never deletes it ahead of its
+retention. The node therefore records the opposite: that everything worth keeping in a folder is stored. A folder
+without such a record counts as an only copy. Whatever loses a record, such as a full disk, a crash or a power cut, can
+then only keep a folder for longer, and an ordinary attempt's record needs no flush. The records are beside the folders,
+because a job can change everything in its own folder, including its mode.
+
+A record is an empty file, ``jobs/.outcomes/JOB.ATTEMPT.OUTCOME``. Its name is all of it, so it cannot be half written,
+one listing reads all records, and withdrawing one needs no free space. Records are hard links to one file, so making
+one takes a single system call and no inode. A folder's mtime is the time at which its attempt finished.
+
+`FolderOutcomes` writes and reads the records, and `JobFolders` deletes folders by them. `p2p.worker.lifecycle.results`
+decides an attempt's outcome, and `p2p.worker.disk` decides when to delete.
 """
 
 from __future__ import annotations
@@ -14,11 +24,14 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
+from config.atomic_files import sync
+from coordination.migrations import folder_outcomes
 from coordination.responses import says
 from coordination.space import node_plan
 from coordination.space.amounts import Space
@@ -30,7 +43,9 @@ from p2p.worker.folders.folder_layout import WORK
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.inputs.copies`
 WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.inputs.window_copies`
-_NO_ATTEMPTS = (INPUT_COPIES, WINDOW_COPIES, folder_paths.OF_CONFINED)
+OUTCOMES = ".outcomes"  # likewise: the records
+_BLANK = "blank"  # in `OUTCOMES`: the file to which the records are hard links
+_NO_ATTEMPTS = (INPUT_COPIES, WINDOW_COPIES, OUTCOMES, folder_paths.OF_CONFINED)
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 LARGE_BYTES = 1 << 20
 
@@ -45,29 +60,143 @@ class Cleaned(TypedDict):
     free_mb: Annotated[int, says("free disk space afterwards")]
 
 
-def note_end(folder: str | Path, *, failed: bool, has_only_copy: bool = False) -> None:
-    """Records the finish time and outcome on the folder. The times of its files may be days older."""
-    with suppress(OSError):  # there is no folder, or its disk is full
-        os.utime(folder)
-        mode = stat.S_IMODE(os.stat(folder).st_mode)  # noqa: PTH116 - once per job: a Path costs more
-        marks = (stat.S_ISVTX if failed else 0) | (stat.S_ISGID if has_only_copy else 0)
-        if (marked := mode & ~stat.S_ISGID | marks) != mode:  # a folder may inherit that bit
-            Path(folder).chmod(marked)
+# -- the records of outcomes -------------------------------------------------------------------------------------------
+
+
+class _Outcome(StrEnum):
+    """The last part of a record's name. A folder may have several records."""
+
+    STORED = "stored"  # it has no only copy, and its attempt has succeeded or was stopped on request
+    FAILED = "failed"  # it has no only copy, and its attempt has failed
+    UNVERIFIED = "unverified"  # an earlier release has left it; either of the above overrides this
+    LARGE_RESULTS = "large-results"  # it has results that were too large to store; this overrides all others
+
+
+class FolderOutcomes:
+    """The outcomes of the attempts under `root`. Thread-safe.
+
+    An outcome that cannot be written stays in memory, and is tried again at each reading. Otherwise a full disk could
+    not be freed of the very folder that has filled it.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self._records = f"{root}/{OUTCOMES}"
+        self._lock = threading.Lock()
+        self._unwritten: dict[str, _Outcome | None] = {}  # by folder; None stands for an only copy
+
+    def note_end(self, folder: str | Path, *, failed: bool, has_only_copy: bool = False) -> None:
+        """Records an attempt's finish time and outcome. The times of its files may be days older."""
+        with suppress(OSError):  # there is no folder, or its disk is full
+            os.utime(folder)
+        outcome = _Outcome.FAILED if failed else _Outcome.STORED
+        with self._lock:
+            self._write(str(folder).rpartition("/")[2], None if has_only_copy else outcome)
+
+    def release(self, folder: Path, *, with_only_copy: bool) -> None:
+        """Makes the folder of a failed attempt `disposable` without the usual delay."""
+        if with_only_copy:
+            with self._lock:
+                self._write(folder.name, _Outcome.FAILED)
+        with suppress(OSError):
+            status = folder.stat()
+            os.utime(folder, (status.st_atime, status.st_mtime - YOUNGEST_SECONDS))
+
+    def read(self) -> dict[str, set[str]]:
+        """The outcomes of each folder that has any."""
+        found: dict[str, set[str]] = {}
+        with self._lock:
+            for name, outcome in list(self._unwritten.items()):
+                self._write(name, outcome)
+            unwritten = dict(self._unwritten)
+        with suppress(FileNotFoundError):
+            for record in os.listdir(self._records):  # noqa: PTH208 - there are thousands, and a Path costs more
+                if record != _BLANK:
+                    name, _, suffix = record.rpartition(".")
+                    found.setdefault(name, set()).add(suffix)
+        for name, outcome in unwritten.items():
+            found[name] = found.get(name, set()) & {_Outcome.LARGE_RESULTS}
+            if outcome is not None:
+                found[name].add(outcome)
+        return found
+
+    def forget(self, name: str, outcomes: Collection[str]) -> None:
+        """Deletes the records of a folder that is gone."""
+        with self._lock:
+            self._unwritten.pop(name, None)
+        for outcome in outcomes:
+            with suppress(OSError):
+                os.unlink(f"{self._records}/{name}.{outcome}")  # noqa: PTH108 - once per job: a Path costs more
+
+    def _write(self, name: str, outcome: _Outcome | None) -> None:
+        try:
+            if outcome is None:
+                self._withdraw(name)
+            else:
+                _add_record(self._records, name, outcome)
+        except OSError:
+            self._unwritten[name] = outcome
+        else:
+            self._unwritten.pop(name, None)
+
+    def _withdraw(self, name: str) -> None:
+        """A result is built again until a leader accepts it, and only the later one may have an only copy. The earlier
+        record must not return after a power cut."""
+        Path(self._records).mkdir(mode=0o700, exist_ok=True)  # or `create_records` would migrate this folder
+        for outcome in (_Outcome.STORED, _Outcome.FAILED, _Outcome.UNVERIFIED):
+            Path(self._records, f"{name}.{outcome}").unlink(missing_ok=True)
+        sync(Path(self._records))
 
 
 def protect(folder: Path) -> None:
-    """Records that the folder holds results that were too large to keep, so that it is deleted after all others."""
-    with suppress(OSError):
-        folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_ISUID)
+    """Records that the folder holds results that were too large to store, so that it is deleted after all others.
+    Raises OSError. The attempt's files then count as not stored, which also keeps its folder."""
+    records = f"{folder.parent}/{OUTCOMES}"
+    _add_record(records, folder.name, _Outcome.LARGE_RESULTS)
+    sync(Path(records))
 
 
-def release(folder: Path, *, with_only_copy: bool) -> None:
-    """Makes a folder `disposable` without the usual delay."""
-    with suppress(OSError):
-        status = folder.stat()
-        if with_only_copy:
-            folder.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
-        os.utime(folder, (status.st_atime, status.st_mtime - YOUNGEST_SECONDS))
+def create_records(root: Path) -> None:
+    """Creates the directory of the records, unless it exists, and migrates the folders that an earlier release has
+    left. Call it before any attempt finishes. If it is interrupted, the remaining folders count as only copies."""
+    records = root / OUTCOMES
+    with suppress(OSError):  # the directory exists, or the disk is full
+        root.mkdir(mode=0o700, exist_ok=True)
+        records.mkdir(mode=0o700)
+        (records / _BLANK).touch(0o600)
+        for folder in list(root.iterdir()):
+            if folder.name not in _NO_ATTEMPTS and folder.is_dir():
+                for outcome in folder_outcomes.upgraded(folder.stat().st_mode):
+                    _add_record(str(records), folder.name, _Outcome(outcome))
+
+
+def _add_record(records: str, name: str, outcome: _Outcome) -> None:
+    """Raises OSError."""
+    record = f"{records}/{name}.{outcome}"
+    try:
+        os.link(f"{records}/{_BLANK}", record)
+    except FileExistsError:
+        pass
+    except OSError:  # the directory is missing, or the file system allows no further hard link
+        Path(records).mkdir(mode=0o700, exist_ok=True)
+        Path(record).touch(0o600)
+        with suppress(OSError):
+            Path(records, _BLANK).touch(0o600)
+
+
+def _described(name: str, finished_at: float, outcomes: Collection[str]) -> Folder:
+    is_stored = _Outcome.STORED in outcomes or _Outcome.FAILED in outcomes
+    is_unverified = not is_stored and _Outcome.UNVERIFIED in outcomes
+    return Folder(
+        finished_at,
+        name,
+        failed=_Outcome.FAILED in outcomes,
+        has_results=_Outcome.LARGE_RESULTS in outcomes,
+        has_only_copy=not is_stored and not is_unverified,
+        is_unverified=is_unverified,
+    )
+
+
+# -- measuring and deleting folders ------------------------------------------------------------------------------------
 
 
 class FolderSizes:
@@ -92,8 +221,9 @@ class FolderSizes:
 class JobFolders:
     """The job folders under `root`. Not thread-safe."""
 
-    def __init__(self, root: Path, sizes: FolderSizes | None = None) -> None:
+    def __init__(self, root: Path, sizes: FolderSizes | None = None, outcomes: FolderOutcomes | None = None) -> None:
         self._root = root
+        self._outcomes = outcomes or FolderOutcomes(root)
         self._sizes = sizes or FolderSizes(root)
 
     def prune(self, busy: Collection[str], *, keep: int, hours: float, disk_share: float) -> int:
@@ -149,16 +279,19 @@ class JobFolders:
         return len(folders)
 
     def _ended(self, busy: Collection[str], *, youngest_seconds: float = YOUNGEST_SECONDS) -> list[Folder]:
-        """The folders that are not in use, newest first."""
+        """The folders that are not in use, newest first. Also deletes the records of folders that are gone."""
         found: list[Folder] = []
         youngest = time.time() - youngest_seconds
+        unmatched = self._outcomes.read()  # before the folders, so that a new folder's record is not taken for a stray
         with suppress(FileNotFoundError), os.scandir(self._root) as entries:
             for entry in entries:
+                outcomes = unmatched.pop(entry.name, ())
                 with suppress(FileNotFoundError):  # it was deleted concurrently
-                    status = entry.stat()
-                    if entry.name not in busy and entry.name not in _NO_ATTEMPTS and status.st_mtime <= youngest:
-                        marks = (bool(status.st_mode & bit) for bit in (stat.S_ISVTX, stat.S_ISUID, stat.S_ISGID))
-                        found.append(Folder(status.st_mtime, entry.name, *marks))
+                    finished_at = entry.stat().st_mtime
+                    if entry.name not in busy and entry.name not in _NO_ATTEMPTS and finished_at <= youngest:
+                        found.append(_described(entry.name, finished_at, outcomes))
+        for name, outcomes in unmatched.items():
+            self._outcomes.forget(name, outcomes)
         self._sizes.forget_all_but(found)
         return sorted(found, reverse=True)
 

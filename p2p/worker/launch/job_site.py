@@ -12,6 +12,7 @@ from config.settings import Settings
 from p2p.filestore.storing import job_storage
 from p2p.system.job_user import JobUser, UnusableJobUser
 from p2p.worker.confinement.site import ConfinementSite
+from p2p.worker.folders import job_folders
 from p2p.worker.launch import user_processes
 from p2p.worker.machine import job_environment
 
@@ -31,6 +32,7 @@ def prepare(settings: Settings) -> JobSite:
     site = _prepare_folders(settings)
     if not settings.worker:
         return site
+    job_folders.create_records(settings.data_dir / job_storage.JOBS)
     storage = site.commands.parent if site.commands is not None else settings.data_dir
     own = [storage / COMMANDS, storage / job_environment.GUARDS, *filter(None, [site.tls_ca])]
     return site._replace(confinement=ConfinementSite(settings, storage, own, site.user))

@@ -28,7 +28,7 @@ from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.records import Preparation
-from p2p.worker.folders import job_folders
+from p2p.worker.folders.job_folders import FolderOutcomes
 from p2p.worker.hooks import Denied, WorkerHooks
 from p2p.worker.inputs.work_folder import WorkFolders
 from p2p.worker.lifecycle import reach_checks
@@ -65,10 +65,11 @@ class AttemptFiles:
         *,
         undeclared: UndeclaredFiles,
         outside: OutsideFiles,
+        outcomes: FolderOutcomes,
     ) -> None:
         self.undeclared = undeclared
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
-        self.outside = outside
+        self.outside, self._outcomes = outside, outcomes
         self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self._unreported: dict[Key, list[str]] = {}  # the roots of results that the leader does not know yet
@@ -79,7 +80,7 @@ class AttemptFiles:
         """Deletes the files of the job's previous attempt, if it failed at this node's disk quota."""
         if (earlier := self._failed_at_quota.pop(job.id, None)) is None:
             return None
-        await self._files.run(partial(job_folders.release, with_only_copy=earlier.is_unstored), earlier.folder)
+        await self._files.run(partial(self._outcomes.release, with_only_copy=earlier.is_unstored), earlier.folder)
         await self._files.run(self._files.room.make, 0, ())
         return Preparation(follows_quota_fault=True)
 

@@ -32,7 +32,6 @@ from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.credentials.job_secrets import SECRET_MISSING
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
-from p2p.worker.folders.job_folders import note_end
 from p2p.worker.hooks import NOTHING, CollectedMetrics
 from p2p.worker.inspection import python_stack
 from p2p.worker.lifecycle import verdict
@@ -123,7 +122,8 @@ def result_of(
         if cause != INCOMPLETE and (summary := _summary(ending, job, report)):
             details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed) + disk)
     if outcome.has_folder:
-        note_end(job.directory, failed=not ok and cause not in NO_FAILURE, has_only_copy=has_only_copy)
+        is_failure = not ok and cause not in NO_FAILURE
+        allocations.folder_outcomes.note_end(job.directory, failed=is_failure, has_only_copy=has_only_copy)
     return AttemptDone(
         id=report.job,
         attempt=report.attempt,

@@ -1,7 +1,8 @@
 """Builds parts of a worker for tests that need only some of their collaborators."""
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
+from p2p.worker.folders.job_folders import FolderOutcomes
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.inputs.hub_caches import HubCaches
 from p2p.worker.inputs.remote import RemoteInputs
@@ -17,7 +18,9 @@ from p2p.worker.outputs.undeclared import UndeclaredFiles
 def new_job_files(files, snapshots, work=None):
     undeclared = UndeclaredFiles()
     outside = OutsideFiles(undeclared, lambda: None, {})
-    return AttemptFiles(files, work, snapshots, WorkerHooks(), undeclared=undeclared, outside=outside)
+    return AttemptFiles(
+        files, work, snapshots, WorkerHooks(), undeclared=undeclared, outside=outside, outcomes=Mock(FolderOutcomes)
+    )
 
 
 def new_preparer(job_files):

@@ -17,6 +17,7 @@ from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.storing.store import Store
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.disk.disk_guard import DiskGuard, FinishedFolders
+from p2p.worker.folders.job_folders import FolderOutcomes
 from tests.support.patience import HUNG
 
 MB, GB = 1 << 20, 1 << 30
@@ -29,6 +30,7 @@ async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda folder: disk)
     (folder := tmp_path / "jobs/ended.1").mkdir(parents=True)
     (folder / "model.pt").write_bytes(os.urandom(2 * MB))
+    FolderOutcomes(folder.parent).note_end(folder, failed=False)
     os.utime(folder, (1, 1))
     store = Store(tmp_path / "files")
     store.content.used_bytes = 40 * GB
@@ -75,7 +77,9 @@ async def test_folders_are_deleted_before_they_stop_the_populator(node):
 
 def test_folders_are_measured_again_only_after_a_large_write_and_when_its_job_finishes(tmp_path):
     busy = set()
-    finished = FinishedFolders(SimpleNamespace(folder=tmp_path, folder_sizes=None, jobs=busy), None)
+    finished = FinishedFolders(
+        SimpleNamespace(folder=tmp_path, folder_sizes=None, folder_outcomes=None, jobs=busy), None
+    )
 
     def measurements(other_bytes):
         calls = []

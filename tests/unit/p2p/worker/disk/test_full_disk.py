@@ -25,7 +25,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.disk.disk_guard import FinishedFolders
 from p2p.worker.disk.full_disk import FullDisk
-from p2p.worker.folders.job_folders import note_end
+from p2p.worker.folders.job_folders import JobFolders, create_records
 from tests.support.platforms.small_disks import fill, small_disk
 from tests.unit.p2p.transfer.trees import kept
 
@@ -89,7 +89,7 @@ def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has
     folder.mkdir()
     for number in range(os.statvfs(folder).f_favail - 2):  # too few for a job and its logs
         (folder / str(number)).touch()
-    note_end(folder, failed=True, has_only_copy=has_only_copy)
+    node.folder_outcomes.note_end(folder, failed=True, has_only_copy=has_only_copy)
     os.utime(folder, (1, 1))
     disk.look()
     assert node.disk_full
@@ -101,11 +101,31 @@ def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has
     assert not node.disk_full
 
 
+@pytest.mark.parametrize("has_only_copy", [False, True])
+def test_outcome_that_finds_no_inode_is_written_later_and_an_only_copy_needs_none(node, tmp_path, has_only_copy):
+    def is_disposable_after_restart():
+        return bool(JobFolders(node.folder).disposable(()))
+
+    create_records(node.folder)
+    (folder := node.attempt_folder("a", 1)).mkdir()
+    (folder / "model").write_bytes(bytes(100_000))
+    for number in range(os.statvfs(folder).f_favail):
+        (tmp_path / str(number)).touch()
+    node.folder_outcomes.note_end(folder, failed=True, has_only_copy=has_only_copy)
+    os.utime(folder, (1, 1))
+    finished = FinishedFolders(node, SimpleNamespace(unstored=()))
+    assert bool(finished.size()) != has_only_copy
+    assert not is_disposable_after_restart()
+    (tmp_path / "0").unlink()
+    finished.size()
+    assert is_disposable_after_restart() != has_only_copy
+
+
 @pytest.mark.parametrize("free_inodes", [-1, 0], ids=["cephfs", "fuse"])
 def test_nodes_clean_deletes_nothing_for_an_invented_inode_count(node, disk, monkeypatch, free_inodes):
     folder = node.attempt_folder("a", 1)
     folder.mkdir()
-    note_end(folder, failed=True, has_only_copy=True)
+    node.folder_outcomes.note_end(folder, failed=True, has_only_copy=True)
     os.utime(folder, (1, 1))
     real = os.statvfs(folder)
     invented = os.statvfs_result((*real[:6], free_inodes, free_inodes, *real[8:]))
@@ -135,11 +155,12 @@ def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, 
         (folder := node.attempt_folder(name, 1)).mkdir()
         for number in range(80):
             (folder / str(number)).touch()
+        node.folder_outcomes.note_end(folder, failed=False)
         os.utime(folder, (age, age))
     room.free_for_jobs()
-    assert len(list(node.folder.iterdir())) == 3
+    assert len(list(node.folder.glob("*.1"))) == 3
     room.free_for_jobs(files=100)
-    assert [folder.name for folder in node.folder.iterdir()] == ["c.1"]
+    assert [folder.name for folder in node.folder.glob("*.1")] == ["c.1"]
 
 
 def test_lack_of_inodes_is_reported_to_the_leader_and_named_in_disk_low(node, tmp_path):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 import time
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.disk.disk_guard import FinishedFolders
 from p2p.worker.folders import job_folders
-from p2p.worker.folders.job_folders import JobFolders, note_end
+from p2p.worker.folders.job_folders import OUTCOMES, FolderOutcomes, JobFolders
 from p2p.worker.lifecycle.results import result_of
 
 KB = 1 << 10
@@ -53,7 +52,7 @@ def ended(root: Path, name: str, *, ago: float, kb: int = 64, failed: bool = Fal
         path.write_bytes(bytes(kb * KB // 2))
         with path.open("rb") as file:
             os.fsync(file.fileno())  # some file systems report no blocks until a sync
-    note_end(folder, failed=failed)
+    FolderOutcomes(root).note_end(folder, failed=failed)
     at = time.time() - ago
     os.utime(folder, (at, at))
 
@@ -64,7 +63,7 @@ def share_of(root: Path, kb: int) -> float:
 
 
 def names(root: Path) -> list[str]:
-    return sorted(path.name for path in root.iterdir())
+    return sorted(path.name for path in root.iterdir() if path.name != OUTCOMES)
 
 
 def prune(folders: JobFolders, root: Path, *busy: str, kb: int) -> int:
@@ -117,9 +116,7 @@ def test_make_room_deletes_finished_attempts_only_when_needed(tmp_path: Path) ->
     ("reason", "exit_code", "failed"),
     [("exit", 1, True), ("exit", 0, False), ("timeout", None, True), ("cancelled", None, False)],
 )
-def test_finish_time_and_failure_are_recorded_on_the_folder(
-    tmp_path: Path, reason: str, exit_code: int | None, failed: bool
-) -> None:
+def test_finish_time_and_failure_are_recorded(tmp_path: Path, reason: str, exit_code: int | None, failed: bool) -> None:
     """A folder's age counts from when its job finished, not from when the files were created."""
     place = Allocations("n", Offer(node="n", cpus=1), tmp_path, 4)
     job = place.add({"id": "long", "attempt": 1, "requires": {}})
@@ -129,9 +126,8 @@ def test_finish_time_and_failure_are_recorded_on_the_folder(
         job="long", attempt=1, state="exited", exit_code=exit_code, reason=reason, started_ms=1_000, ended_ms=2_000
     )
     result_of(place, report, job)
-    status = job.folder.stat()
-    assert status.st_mtime > 1
-    assert bool(status.st_mode & stat.S_ISVTX) == failed
+    assert job.folder.stat().st_mtime > 1
+    assert FolderOutcomes(tmp_path).read() == {"long.1": {"failed" if failed else "stored"}}
 
 
 @pytest.mark.parametrize("reason", ["count", "share", "clean"])

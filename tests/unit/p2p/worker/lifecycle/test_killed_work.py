@@ -6,6 +6,7 @@ import socket
 import subprocess
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -118,7 +119,9 @@ def test_process_that_computes_fails_the_job_without_a_retry(scene):
     for _ in range(watch.RECENT_LOOKS):
         scene.look()
     assert scene.verdict().startswith("'sh -s train' was still working")
-    result = result_of(SimpleNamespace(node="n", smallest_gpu_mb=lambda job: 0), REPORT, scene.job)
+    result = result_of(
+        SimpleNamespace(node="n", smallest_gpu_mb=lambda job: 0, folder_outcomes=Mock()), REPORT, scene.job
+    )
     assert (result.ok, result.retryable, result.cause) == (False, False, "incomplete_result")
     assert "still working" in result.error
 

@@ -11,7 +11,7 @@ from coordination import job_warnings
 from p2p.filestore.copying.awaited import TreeCopies
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.folders.job_folders import JobFolders
+from p2p.worker.folders.job_folders import FolderOutcomes, JobFolders
 from p2p.worker.lifecycle.results import result_of
 from tests.unit.p2p.worker.parts import new_finisher, new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
@@ -46,9 +46,10 @@ def test_folder_with_files_that_were_not_kept_is_not_deleted_for_space(tmp_path,
 def test_such_a_folder_is_pruned_last(tmp_path):
     folder = ended(Node(tmp_path), COMPLETED, job_warnings.RESULT_DROPPED("it is not JSON"))
     (newer := folder.with_name("b.1")).mkdir()
+    FolderOutcomes(folder.parent).note_end(newer, failed=False)
     os.utime(newer, (2, 2))
     JobFolders(folder.parent).prune((), keep=1, hours=1e9, disk_share=1.0)
-    assert list(folder.parent.iterdir()) == [folder]
+    assert list(folder.parent.glob("*.1")) == [folder]
 
 
 async def test_job_fails_if_no_node_has_its_outputs(tmp_path):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import stat
 import subprocess
 import time
 from pathlib import Path
@@ -18,6 +17,7 @@ from p2p.runner.client import ActivitySample
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.folders.job_folders import FolderOutcomes
 from p2p.worker.outputs.changes import MANIFEST, changes
 from p2p.worker.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles, check_unprotected
 from p2p.worker.to_leader.activity import changed_progress
@@ -118,7 +118,7 @@ def test_files_above_the_limit_are_reported_and_the_script_keeps_them(tmp_path: 
     assert has(warning, Trait.DROPS_RESULTS) and "\n" not in warning["message"]
     for fact in ("2 files", f"{job.work} on node n1 (host box)", "7 days", "--output out", "submit --node n1"):
         assert fact in warning["message"]
-    assert job.folder.stat().st_mode & stat.S_ISUID, "the folder is pruned last"
+    assert FolderOutcomes(job.folder.parent).read() == {job.folder.name: {"large-results"}}, "the folder is pruned last"
     (outputs := tmp_path / "outputs").mkdir()
     subprocess.run(["sh", job.folder / KEEP_SCRIPT], env=os.environ | {"P2P_OUTPUT_DIR": str(outputs)}, check=True)
     assert {str(path.relative_to(outputs)) for path in outputs.rglob("*")} == {"-odd\nname", "out", "out/ckpt.pt"}

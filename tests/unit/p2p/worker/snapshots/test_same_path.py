@@ -21,7 +21,7 @@ from coordination.scheduling.fit import Offer
 from p2p.runner.linux.processes import mark_of, read_stat
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.folders import folder_paths, job_folders, overlays
+from p2p.worker.folders import folder_paths, overlays
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.lifecycle.preparing import record
@@ -213,7 +213,7 @@ async def test_without_a_mount_links_lead_to_the_new_files_and_the_job_is_warned
         part in text_of(job.preparation.restore_warnings)
         for part in (first.directory, "'out/state'", "not permitted", "Links lead")
     )
-    job_folders.note_end(first.folder, failed=True)
+    hosts.allocations.folder_outcomes.note_end(first.folder, failed=True)
     hosts.allocations.make_room(1 << 60)
     assert first.work.is_symlink()
 
