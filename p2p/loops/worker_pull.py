@@ -34,8 +34,7 @@ from p2p.worker.leader_errors import NO_ANSWER, LeaderRetries
 from p2p.worker.lifecycle import connection
 from p2p.worker.lifecycle.adoption import Adoption
 from p2p.worker.lifecycle.connection import runner_too_old
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import Finisher, FinishingParts
 from p2p.worker.lifecycle.job_files import AttemptFiles
 from p2p.worker.lifecycle.leaving import Leaving
 from p2p.worker.lifecycle.outbox import ResultOutbox

@@ -40,7 +40,7 @@ from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import AttemptHook, WorkerHooks
 from p2p.worker.inputs.hub_caches import HubCaches
-from p2p.worker.inputs.pins import ask_leader
+from p2p.worker.inputs.remote import ask_leader_for_pin
 from p2p.worker.inputs.work_folder import WorkFolders
 from p2p.worker.inspection import accounts
 from p2p.worker.launch import gang_interface
@@ -224,7 +224,7 @@ def _make_job_files(
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent
     hub = HubCaches(storage, lambda: list(allocations.jobs.values()))
-    pins = partial(ask_leader, leader.pin_url)
+    pins = partial(ask_leader_for_pin, leader.pin_url)
     folders = WorkFolders(files, node.tree_cache, allocations, hooks, node.remote_inputs, hub, pins)
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)

@@ -2415,7 +2415,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job completes without a declared output": Fault(
         "3596551b",
-        "p2p/worker/lifecycle/verdict.py",
+        "p2p/worker/lifecycle/results.py",
         'bool(fields.get("absent")) and job.nodes == 1',
         "False",
         "tests/cluster/files/test_kept_paths.py::test_absent_output_fails_the_job_without_a_retry_and_keeps_the_others",
@@ -2485,7 +2485,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "run succeeds without the data that was piped into it": Fault(
         "4ad1afdf",
-        "p2p/worker/lifecycle/verdict.py",
+        "p2p/worker/lifecycle/results.py",
         "if unread := withheld_input.problem(job):",
         'if unread := "":',
         "tests/cluster/cli/test_run_like_shell.py::test_program_that_misses_piped_data_fails",
@@ -2590,7 +2590,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a worse model replaces the best": Fault(
         "454c046f",
-        "p2p/worker/lifecycle/verdict.py",
+        "p2p/worker/lifecycle/results.py",
         'return "metric" in fields',
         "return False",
         "tests/unit/p2p/features/experiments/test_saved_values.py::test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it",

@@ -1,1 +1,5 @@
-"""The network of a job on several nodes: its `gang_ports`, and the `route_checks` before it is placed."""
+"""The network of a job on several nodes.
+
+`route_checks` measures the routes between nodes before the leader places the job, and `gang_ports` reserves the ports
+at which its members reach rank 0. Each can be read alone.
+"""

@@ -21,9 +21,11 @@ from typing import NamedTuple
 
 from config.urls import is_of_hub
 from coordination.causes import INPUT_NOT_FOUND
+from coordination.errors import Refused
 from coordination.jobs.lane import url_tag
 from coordination.migrations import url_record
 from coordination.queue.tables.url_pins import UrlPin
+from coordination.retries import JITTERED
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import BUSY, MISNAMED, NO_ROOM, NOT_FOUND, UNREACHABLE, Revision, shown
@@ -40,6 +42,7 @@ from p2p.worker.inputs.hub_listing import commit_of
 from p2p.worker.inputs.url_access import OF_NODE, PUBLIC, UrlAccess
 from p2p.worker.inputs.url_download import DownloadFailed, download
 from p2p.worker.inputs.url_helpers import Errands, Helpers, NotHelped
+from p2p.worker.leader_errors import NO_ANSWER
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +50,8 @@ FRESH_SECONDS = 60.0  # for which a check holds
 MOST_RELATED = 2  # other inputs from the same repository that are searched for files; each may be read in full
 LABEL = "input "  # in the cache, before the URL
 
-Pins = Callable[[LocalJob, str, UrlPin | None], Awaitable[UrlPin | None]]  # see `pins.ask_leader`
+Pins = Callable[[LocalJob, str, UrlPin | None], Awaitable[UrlPin | None]]  # see `ask_leader_for_pin`
+PinCall = Callable[[str, int, str, UrlPin | None], Awaitable[UrlPin | None]]  # `DispatcherClient.pin_url`
 
 
 class InputNotFound(CannotStart):
@@ -338,3 +342,18 @@ class RemoteInputs:
         """A copy that is not in the cache of trees, if the store still has it. Blocks."""
         record = url_record.upgraded(self._files.store.folder, digest_of(url.encode()))
         return CachedUrl(*record) if record and self._files.store.has(record[0]) else None
+
+
+async def ask_leader_for_pin(call: PinCall, job: LocalJob, url: str, found: UrlPin | None) -> UrlPin | None:
+    """Returns the content that the job's URL input must have, or None if none is pinned. `found` becomes the pin if it
+    is the first. Waits for a leader."""
+
+    async def ask() -> UrlPin | None:
+        try:
+            return await call(job.id, job.attempt, job.spec.stored_urls.get(url, url), found)
+        except Refused as error:
+            if error.status == 404:  # a leader of 0.6.0 pins nothing
+                return None
+            raise
+
+    return await JITTERED.retry_async(ask, on=NO_ANSWER)

@@ -1,9 +1,12 @@
-"""The steps that build an attempt's folder and store its files. `p2p.worker.lifecycle` lists and runs them.
+"""Stores the outputs of a finished attempt, for the stage `STORE` in `finishing`.
 
-`work_folder` builds the working directory, and `JobSnapshots` restores and protects what the job writes. Its outputs
-(`job_outputs`) are published with its result once they are replicated. If other nodes reject their copies or stay
-away, the job completes with a warning. If this node cannot store the outputs, the attempt fails and its error gives
-their location.
+**An attempt completes only if some node has stored its outputs**, because its dependents need them. If this node cannot
+store them, the attempt fails and its error gives their location. If other nodes reject their copies or stay away, the
+job completes with a warning.
+
+`has_left` says whether an attempt has anything to store. `store_outputs` has `JobSnapshots` take its last snapshot, and
+chooses the outputs from that (`p2p.worker.outputs.job_outputs`). `copy_outputs` waits until other nodes have them.
+`AttemptFiles` also holds the parts with which `preparing` builds an attempt's folder.
 """
 
 from __future__ import annotations
@@ -24,14 +27,12 @@ from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.client import AttemptReport
-from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders.job_folders import FolderOutcomes
-from p2p.worker.hooks import Denied, WorkerHooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.inputs.work_folder import WorkFolders
-from p2p.worker.lifecycle import reach_checks
 from p2p.worker.outputs.job_outputs import StoredFiles, outputs_of
 from p2p.worker.outputs.outside_files import OutsideFiles
 from p2p.worker.outputs.undeclared import UndeclaredFiles, declare_outputs, rest_is_scratch
@@ -68,43 +69,11 @@ class AttemptFiles:
         outcomes: FolderOutcomes,
     ) -> None:
         self.undeclared = undeclared
-        self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
+        self.node_files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside, self._outcomes = outside, outcomes
         self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self._unreported: dict[Key, list[str]] = {}  # the roots of results that the leader does not know yet
-
-    # -- before a job starts -----------------------------------------------------------------------------------------
-
-    async def free_quota(self, job: LocalJob) -> Preparation | None:
-        """Deletes the files of the job's previous attempt, if it failed at this node's disk quota."""
-        if (earlier := self._failed_at_quota.pop(job.id, None)) is None:
-            return None
-        await self._files.run(partial(self._outcomes.release, with_only_copy=earlier.is_unstored), earlier.folder)
-        await self._files.run(self._files.room.make, 0, ())
-        return Preparation(follows_quota_fault=True)
-
-    async def create_links(self, job: LocalJob) -> None:
-        await self._files.run(_create_links, job)
-
-    async def check_confined_outputs(self, job: LocalJob) -> None:
-        await self._files.run(reach_checks.check_outputs, job)
-
-    async def restore(self, job: LocalJob) -> Preparation | None:
-        """Restores the job's snapshot, and notes the state of the complete folder."""
-        return await self.snapshots.restore(job, then=self._complete_folder)
-
-    def _complete_folder(self, job: LocalJob) -> None:
-        """Blocks."""
-        if job.reach is not None:  # a snapshot may have links too
-            reach_checks.check_mounts(job)
-        self.undeclared.mark_start(job)
-
-    async def denial_of(self, job: LocalJob, error: Exception) -> Denied | None:
-        """Explains an error of a confined job's preparation, if the kernel has refused a path."""
-        return await self._files.run(reach_checks.cause_of, job, error) if job.reach is not None else None
-
-    # -- after it has finished -----------------------------------------------------------------------------------------
 
     def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether a finished attempt has files that are not stored yet. Blocks."""
@@ -146,7 +115,7 @@ class AttemptFiles:
         """The files of an attempt that was stopped or lost are seldom the job's result."""
         if outputs is not None and report.reason in ("exit", "timeout", STOPPED_EARLY):
             self.expected[job.key] = outputs.packed(project)
-            self._files.on_change()
+            self.node_files.on_change()
 
     def is_in_use(self, root: str) -> bool:
         """Whether a job is about to record this tree. A deleted job may have had an equal one."""
@@ -161,15 +130,15 @@ class AttemptFiles:
     async def _replicate(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> list[TreeCopies]:
         if stored.outputs is None:
             return []
-        self._files.on_change()
+        self.node_files.on_change()
         if self.snapshots.is_futile(job):
             return []  # they are published only if the job is not retried, and the leader then has them copied
         near = self.snapshots.copied_to(job)
 
         def copy(root: str) -> Awaitable[TreeCopies]:
             """A retry does not wait for absent nodes."""
-            replicate = partial(self._files.replicate, root, near=near, of=[job.key])
-            return self._files.completions.copy(root, replicate) if completed(report) else replicate()
+            replicate = partial(self.node_files.replicate, root, near=near, of=[job.key])
+            return self.node_files.completions.copy(root, replicate) if completed(report) else replicate()
 
         copying = [copy(root) for root in stored.roots]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
@@ -198,10 +167,10 @@ class AttemptFiles:
     def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> StoredFiles:
         """Fails an attempt that would have completed, so that no dependent job starts without its outputs. Any other
         attempt gets a warning."""
-        problem = f"{cause}; its files are in {job.folder} on node {self._files.node}"
+        problem = f"{cause}; its files are in {job.folder} on node {self.node_files.node}"
         log.warning("the outputs of job %s cannot be stored: %s", job.id, problem)
         if not completed(report):
-            warning = job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)
+            warning = job_warnings.OUTPUTS_DROPPED(problem, node=self.node_files.node, folder=job.directory)
             return StoredFiles(warnings=[warning])
         return StoredFiles(failure=f"its process succeeded, but its outputs could not be stored: {problem}")
 
@@ -217,9 +186,9 @@ class AttemptFiles:
             if is_unstored:
                 return StoredFiles(warnings=[self._leave_at_quota(job)])
         choose = partial(self._choose_outputs, job, report)
-        if self.snapshots.expects_files(job) or await self._files.run(self.snapshots.has_files, job):
+        if self.snapshots.expects_files(job) or await self.node_files.run(self.snapshots.has_files, job):
             return await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect, then=choose)
-        return await self._files.run(choose, None)
+        return await self.node_files.run(choose, None)
 
     def _choose_outputs(self, job: LocalJob, report: AttemptReport, final: Final | None) -> StoredFiles:
         """Blocks."""
@@ -235,7 +204,7 @@ class AttemptFiles:
         owes_outputs = report.reason not in UNSPENT
         if not _result_has_outputs(job, report, final):
             return StoredFiles(owes_outputs=owes_outputs, warnings=warnings)
-        store, is_completed = self._files.store, ran_to_end(report)
+        store, is_completed = self.node_files.store, ran_to_end(report)
         stored = outputs_of(job, final, self.undeclared, store, completed=is_completed, owes_outputs=owes_outputs)
         self._unreported[job.key] = stored.roots
         is_left_out = stored.outputs is not None and report.reason in UNSPENT and not job.is_session
@@ -247,18 +216,21 @@ class AttemptFiles:
 
     def _leave_at_quota(self, job: LocalJob) -> JobWarning:
         """Stored outputs would take the room that the retry needs, and no other node can hold them."""
-        problem = f"the disk quota was exceeded; they stay in {job.folder} on node {self._files.node} until a retry"
-        return job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)
+        problem = f"the disk quota was exceeded; they stay in {job.folder} on node {self.node_files.node} until a retry"
+        return job_warnings.OUTPUTS_DROPPED(problem, node=self.node_files.node, folder=job.directory)
+
+    async def free_quota(self, job: LocalJob) -> Preparation | None:
+        """A preparing step. Deletes the files of the job's previous attempt, if it failed at this node's disk quota."""
+        if (earlier := self._failed_at_quota.pop(job.id, None)) is None:
+            return None
+        await self.node_files.run(partial(self._outcomes.release, with_only_copy=earlier.is_unstored), earlier.folder)
+        await self.node_files.run(self.node_files.room.make, 0, ())
+        return Preparation(follows_quota_fault=True)
 
     async def stop(self) -> None:
         """Cancels the work that continues between an attempt's steps."""
         await self._hooks.setup.stop()
         await self.snapshots.stop()
-
-
-def _create_links(job: LocalJob) -> None:
-    may_exist = bool(job.spec.setup)  # which may have put something else in a link's place
-    job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
 
 
 def _about_failure_after_restore(final: Final) -> list[JobWarning]:

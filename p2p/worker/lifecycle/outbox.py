@@ -20,8 +20,7 @@ from p2p.worker.attempt.phases import Phase
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.lifecycle import folder_takeover
 from p2p.worker.lifecycle.cohorts import Cohorts
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import ExitBatch
+from p2p.worker.lifecycle.finishing import ExitBatch, Finisher
 from p2p.worker.lifecycle.job_files import ran_to_end
 from p2p.worker.lifecycle.results import collect_results
 from p2p.worker.logs.job_logs import JobLogs, Noted

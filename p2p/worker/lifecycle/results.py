@@ -1,9 +1,24 @@
-"""Builds the result of a finished attempt: its cause, its error, and the warnings of the `checks`. Blocks."""
+"""Builds the result of a finished attempt, and decides whether it completes its job. Blocks.
+
+**A job completes only if its result is whole**, because a completed job is published, is cached and starts its
+dependents. An attempt whose process has succeeded therefore fails if an output is absent or was dropped, if its
+background work was killed, or if an earlier attempt has left something unfinished
+(`p2p.worker.snapshots.earlier_work`). It keeps its files, and is not retried, because the same program would leave the
+same result.
+
+`outbox` calls `collect_results` once the steps in `finishing` have stored an attempt's files. `result_of` then
+
+1. reads the attempt's ``result.json`` or ``checkpoint.json``, and names the cause of its exit,
+2. runs the checks in `finishing`. They report what is missing as warnings, which is all that a failed attempt gets,
+3. has `judge` turn those warnings into a failure, if the process has succeeded,
+4. writes the error for the user, and
+5. records whether the attempt's folder has the only copy of a file (`p2p.worker.folders.job_folders`).
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,13 +35,17 @@ from coordination.causes import (
 )
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
+from coordination.jobs.values import kept_paths
 from coordination.leader.retrying import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs
 from p2p.runner.client import AttemptReport
+from p2p.runner.leftovers import record
+from p2p.runner.leftovers.record import KilledWork
 from p2p.runner.scripts import WINDOWS_LINES
+from p2p.worker.attempt import withheld_input
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -34,18 +53,20 @@ from p2p.worker.credentials.job_secrets import SECRET_MISSING
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.hooks import NOTHING, CollectedMetrics
 from p2p.worker.inspection import python_stack
-from p2p.worker.lifecycle import verdict
-from p2p.worker.lifecycle.checks import FinishedAttempt
-from p2p.worker.lifecycle.finishing import internal_error, run_checks
+from p2p.worker.lifecycle.finishing import FinishedAttempt, internal_error, run_checks
 from p2p.worker.lifecycle.job_files import completed, ran_to_end
 from p2p.worker.logs import failure_summary
 from p2p.worker.outputs import denials
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.places import SnapshotPlaces, user_path
 
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report
 OUTPUTS_NOT_STORED = "outputs_not_stored"
 NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped", IDLE}  # causes that were requested
+MOST_RECORD_BYTES = 1 << 20
+CLOCKS_APART_NS = 60 * 10**9  # a file server has a clock of its own
 
 
 def collect_results(
@@ -106,7 +127,7 @@ def result_of(
     warnings = run_checks(FinishedAttempt(job, report, allocations, ok, has_failed, cause, code, unreadable))
     has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
     if ok and ran_to_end(report):
-        problems, warnings = verdict.judge(job, report, warnings)
+        problems, warnings = judge(job, report, warnings)
         if problems:
             ok, cause, ending = False, INCOMPLETE, incomplete(problems)
             code = job.resumption.faults.exit_code or code
@@ -173,6 +194,80 @@ def _read_files(
     return result and job.mask.json(result), checkpoint and job.mask.json(checkpoint), warnings
 
 
+def _check_written_before(path: Path, trusted_until: float) -> None:
+    """Raises ValueError."""
+    with suppress(OSError):
+        if path.lstat().st_ctime - time.time() + time.monotonic() > trusted_until:
+            raise ValueError(f"its GPU may have failed before it wrote {path.name}")
+
+
+# -- whether the result is whole ---------------------------------------------------------------------------------------
+
+
+def judge(job: LocalJob, report: AttemptReport, warnings: Sequence[JobWarning]) -> tuple[list[str], list[JobWarning]]:
+    """Returns why the result is incomplete, and the remaining warnings. Blocks."""
+    problems = [warning["message"] for warning in warnings if _is_gap(job, warning)]
+    if killed := killed_work(job, report):
+        problems.insert(0, killed)
+    if unread := withheld_input.problem(job):
+        problems.insert(0, unread)
+    problems += job.resumption.faults.problems  # last, because they may end with the program's own error
+    return problems, [warning for warning in warnings if not _is_gap(job, warning)]
+
+
+def _is_gap(job: LocalJob, warning: JobWarning) -> bool:
+    """Whether the warning says that a part of the result is missing."""
+    spec, fields = job.spec, warning["fields"]
+    if job_warnings.OUTPUT_ABSENT.matches(warning):  # only the leader sees all ranks of a gang
+        return bool(fields.get("absent")) and job.nodes == 1
+    if job_warnings.BEST_REPLACED.matches(warning):  # without a metric, the new model may be better
+        return "metric" in fields
+    if fields.get("undeclared") and (spec.recurring or kept_paths.is_call(spec.command)):  # they are probably scratch
+        return spec.publish is not None
+    dropped = (job_warnings.RESULT_DROPPED, job_warnings.OUTPUTS_DROPPED, job_warnings.SOME_OUTPUTS_DROPPED)
+    return any(kind.matches(warning) for kind in dropped)
+
+
+def killed_work(job: LocalJob, report: AttemptReport) -> str:
+    """Why the attempt is incomplete if work that it had started in the background was killed, or "". The runner has
+    waited for that work, and has recorded what was still running (`p2p.runner.leftovers`). Pass the text through
+    `LocalJob.reportable`."""
+    # The report of a success has an error only if a process was killed. A batch script's are watched inside the job.
+    if not ran_to_end(report) or not (report.error or job.spec.slurm) or not (killed := _recorded_kills(job)):
+        return ""
+    since_ns = killed[0].since_ns - CLOCKS_APART_NS
+    listing = SnapshotPlaces(job).list()
+    kept = {stamp.inode: path for path, stamp in listing.items() if stamp.is_file and stamp.ctime_ns >= since_ns}
+    for work in killed:
+        created = (kept[inode] for inode in work.created if inode in kept and not _is_bookkeeping(kept[inode]))
+        if paths := [*created, *(kept[inode] for inode in work.rewritten if inode in kept)]:
+            return _why_killed(work, f"writing {user_path(paths[-1])}")
+    return next((_why_killed(work, "working") for work in killed if work.is_busy), "")
+
+
+def _recorded_kills(job: LocalJob) -> list[KilledWork]:
+    try:
+        return record.parse(read_json(job.folder / record.FILE, MOST_RECORD_BYTES) or b"[]")
+    except (ValueError, TypeError, OverflowError):
+        return []
+
+
+def _is_bookkeeping(path: bytes) -> bool:
+    """A server or a monitor that has only just started may create such a file."""
+    is_log = (names.is_log(path) and names.is_monitoring(path)) or names.is_about_machine(path)
+    return is_log or names.suffix(path) in (b"pid", b"lock")
+
+
+def _why_killed(work: KilledWork, doing: str) -> str:
+    return (
+        f"{work.command!r} was still {doing} in the background {span(work.waited_seconds)} after the main process had "
+        "exited, and was killed; make the main process wait for it (in a shell script, end with `wait`), or stop it"
+    )
+
+
+# -- the text of a failure ---------------------------------------------------------------------------------------------
+
+
 def _ending(job: LocalJob, report: AttemptReport) -> str:
     """How an attempt that did not complete has ended, with the end of its output."""
     ending = job.outcome.storage_failure or report.error or f"it finished with {report.reason}"
@@ -212,13 +307,6 @@ def _with_advice(ending: str, job: LocalJob, report: AttemptReport, *, has_faile
     denial = "" if "work.shared_paths" in ending else denials.explain(job, report.error or "")
     because = (denial or report.reason != "exit") and job.spec.confined_because  # such as a refused input
     return error_text.joined([ending, denial, f"it was confined, because {because}" if because else ""]) or ""
-
-
-def _check_written_before(path: Path, trusted_until: float) -> None:
-    """Raises ValueError."""
-    with suppress(OSError):
-        if path.lstat().st_ctime - time.time() + time.monotonic() > trusted_until:
-            raise ValueError(f"its GPU may have failed before it wrote {path.name}")
 
 
 def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:

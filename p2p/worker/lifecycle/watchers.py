@@ -12,7 +12,7 @@ from p2p.system.tasks import run_periodically
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import FinishingParts
 from p2p.worker.lifecycle.job_files import AttemptFiles
 from p2p.worker.outputs.undeclared import watch_unprotected
 from p2p.worker.snapshots.job_snapshots import TURN_SECONDS

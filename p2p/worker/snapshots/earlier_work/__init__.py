@@ -2,7 +2,7 @@
 
 **Restored files never turn into a result that an undisturbed run would not give.** A program may take an unfinished
 file for a finished one, as make does, or start over and append its rows again. Its job then fails at the end, although
-its process has succeeded (`p2p.worker.lifecycle.verdict`). Nothing here changes a file, or starts a program afresh.
+its process has succeeded (`p2p.worker.lifecycle.results`). Nothing here changes a file, or starts a program afresh.
 
 Each snapshot has a record of the files that the job has written (`p2p.worker.snapshots.written_files`). `tracker` makes
 that record, and observes what the next attempt does with those files. `rules` judges the observations, with `rows` for

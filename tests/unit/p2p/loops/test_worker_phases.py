@@ -93,7 +93,7 @@ def random_files(dice):
     snapshots = NoSnapshots()
     snapshots.before_stop = lambda jobs: delay(dice)
     files = new_job_files(Mock(), snapshots, Mock(make=make))
-    files.restore = AsyncMock(return_value=None)
+    snapshots.restore = AsyncMock(return_value=None)
     files.store_outputs, files.copy_outputs = store_outputs, copy_outputs
     files.has_left = lambda job, report: report.started_ms is not None and job.outcome.outputs is None
     return files

@@ -7,8 +7,7 @@ from p2p.worker.hooks import WorkerHooks
 from p2p.worker.inputs.hub_caches import HubCaches
 from p2p.worker.inputs.remote import RemoteInputs
 from p2p.worker.inputs.work_folder import WorkFolders
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import Finisher, FinishingParts
 from p2p.worker.lifecycle.job_files import AttemptFiles
 from p2p.worker.lifecycle.preparing import Preparer
 from p2p.worker.outputs.outside_files import OutsideFiles

@@ -26,8 +26,7 @@ from p2p.runner.stream import CapturedStream, StreamCut
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import WorkerHooks
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import Finisher, FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
 from p2p.worker.outputs import changes
 from p2p.worker.reports import progress_log

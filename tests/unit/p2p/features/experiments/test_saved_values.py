@@ -20,7 +20,7 @@ from p2p.features.experiments.metrics.points import MetricPoints, Point
 from p2p.features.experiments.metrics.saved_values import SavedMetric
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
-from p2p.worker.lifecycle import verdict
+from p2p.worker.lifecycle import results
 from p2p.worker.reports import progress_log
 from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents
@@ -174,7 +174,7 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
     job.resumption.has_read_restored = True
     node.print(later)
     warnings = node.watch.finish(job, math.inf, completed=True).warnings
-    problems, _ = verdict.judge(job, SimpleNamespace(reason="exit", exit_code=0, error=None), warnings)
+    problems, _ = results.judge(job, SimpleNamespace(reason="exit", exit_code=0, error=None), warnings)
     assert ["did not improve on 1" in text and "fetch --attempt 1" in text for text in problems] == [True] * fails
 
 

@@ -14,7 +14,7 @@ from p2p.runner.confinement import behalf, landlock
 from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach
 from p2p.worker.folders import job_moves
-from p2p.worker.inputs import copies, hub_view
+from p2p.worker.inputs import copies, hub_caches
 from p2p.worker.snapshots.restore import ASIDE
 from p2p.worker.snapshots.restoring import snapshot_restore
 from tests.unit.p2p.worker.behalf.host import TOKEN
@@ -73,7 +73,7 @@ def test_bytecode_passes_to_the_next_job(host):
 def test_downloaded_model_moves_to_the_cache(host):
     job, name = host.job(), "models--a--b/snapshots/1/weights"
     inode = new_file(job.work / name)
-    job.act(hub_view.keep, job.work, host.shared)
+    job.act(hub_caches.keep_downloads, job.work, host.shared)
     assert (host.shared / name).stat().st_ino == inode
 
 

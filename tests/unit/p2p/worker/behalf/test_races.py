@@ -22,7 +22,7 @@ from p2p.worker.folders.job_folders import JobFolders
 from p2p.worker.folders.overlays import OverlayMount
 from p2p.worker.hooks import Denied
 from p2p.worker.inputs import copies
-from p2p.worker.lifecycle import reach_checks
+from p2p.worker.lifecycle import preparing
 from p2p.worker.outputs import undeclared
 from p2p.worker.outputs.changes import ChangedPath
 from p2p.worker.snapshots.places import SnapshotPlaces
@@ -167,7 +167,7 @@ def test_mount_point_that_a_link_leads_out_of_the_folder_is_refused(confining):
     (job.work / ".venv").symlink_to(confining.private)
     job.launch.mounts.append(OverlayMount("/lower", str(job.work / ".venv"), str(job.folder / "mounts/0")))
     with pytest.raises(Denied, match=r"'work/\.venv' is needed for a mount"):
-        reach_checks.check_mounts(job)
+        preparing.check_mounts(job)
 
 
 def test_deeply_nested_folders_stop_neither_the_result_nor_the_clean_up(confining):

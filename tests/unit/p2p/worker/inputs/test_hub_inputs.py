@@ -18,7 +18,7 @@ from p2p.runner.containers import hub_home
 from p2p.system.tasks import cancel_all
 from p2p.transfer.sending.scan import scan
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.inputs import hub_caches, hub_view
+from p2p.worker.inputs import hub_caches
 from p2p.worker.inputs.hub_caches import HubCaches
 from tests.unit.p2p.transfer.trees import written
 
@@ -37,7 +37,7 @@ def view_over(folder: Path, cached: dict[str, bytes], inside: str = "") -> tuple
     if inside:
         tree = scan(place := place / "weights").tree
     placed = [REPOSITORY, "main", COMMIT, inside], tree, place
-    hub_view.build(folder / "job/view/hub", base, [placed])
+    hub_caches.build_view(folder / "job/view/hub", base, [placed])
     return folder / "job/view/hub", base
 
 
@@ -54,7 +54,7 @@ def test_input_is_shown_beside_other_revisions_and_never_enters_the_cache(tmp_pa
         "input",
         "older",
     ]
-    hub_view.keep(view, base)
+    hub_caches.keep_downloads(view, base)
     assert contents(base) == cached
 
 
@@ -65,7 +65,7 @@ def test_single_file_hides_no_cached_file(tmp_path: Path, cached_file: str, show
     ref = view / REPOSITORY / "refs/main"
     assert ref.read_text() == shown
     ref.write_text(COMMIT)  # as the library does when it is online
-    hub_view.keep(view, base)
+    hub_caches.keep_downloads(view, base)
     assert contents(base) == cached
 
 
@@ -97,7 +97,7 @@ def test_downloads_are_kept_without_partial_files(tmp_path: Path) -> None:
     top = view / REPOSITORY
     written(top / "blobs", {"1": b"own", "2.incomplete": b"ha"})
     (top / "snapshots" / COMMIT / "more").symlink_to("../../blobs/1")
-    hub_view.keep(view, base)
+    hub_caches.keep_downloads(view, base)
     kept = {f"{REPOSITORY}/{path}": b"own" for path in ("blobs/1", f"snapshots/{COMMIT}/more")}
     assert contents(base) == kept | {"version.txt": b"1"}
 

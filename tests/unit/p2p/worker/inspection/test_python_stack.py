@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -110,7 +111,7 @@ async def test_stack_is_saved_before_the_time_limit_and_named_in_the_error(
         )
 
     jobs = {local_job.key: local_job for local_job in (job("soon", 3.0), job("later", 1_000.0), job("free", None))}
-    allocations: Any = SimpleNamespace(jobs=jobs, node="n1", smallest_gpu_mb=lambda job: 0)
+    allocations: Any = SimpleNamespace(jobs=jobs, node="n1", folder_outcomes=Mock(), smallest_gpu_mb=lambda job: 0)
 
     async def pids(key: final_stacks.Key) -> list[int]:
         return [1]

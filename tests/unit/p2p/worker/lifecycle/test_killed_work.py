@@ -17,8 +17,7 @@ from p2p.runner.linux.processes import read_stat
 from p2p.runner.masking import Mask
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.lifecycle.killed_work import killed_work
-from p2p.worker.lifecycle.results import result_of
+from p2p.worker.lifecycle.results import killed_work, result_of
 from tests.support.nodes import wait_until
 
 REPORT = AttemptReport("job", 1, "exited", started_ms=1, exit_code=0, reason="exit", error="it left a process")

@@ -12,8 +12,8 @@ from coordination import job_warnings
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.hooks import AttemptHook, CannotStart, WorkerHooks
-from p2p.worker.lifecycle import checks, finishing, results
-from p2p.worker.lifecycle.finishing_steps import ExitBatch, FinishingParts
+from p2p.worker.lifecycle import finishing, results
+from p2p.worker.lifecycle.finishing import ExitBatch, FinishingParts
 from p2p.worker.lifecycle.preparing import Preparer
 from p2p.worker.lifecycle.results import collect_results, result_of
 from tests.support.sources.documents import Page
@@ -26,10 +26,10 @@ def test_check_from_the_documentation_adds_its_warning_to_the_result(tmp_path, m
     with Page("docs/internals/attempts.md") as page:
         kind, check = page.take("python")
     monkeypatch.setattr(job_warnings, "CATALOGUE", dict(job_warnings.CATALOGUE))
-    names = vars(job_warnings) | vars(checks)
+    names = vars(job_warnings) | vars(finishing)
     exec(kind + check, names)
     monkeypatch.setattr(job_warnings, "CORE_DUMP", names["CORE_DUMP"], raising=False)
-    monkeypatch.setattr(finishing, "CHECKS", (*finishing.CHECKS, names["core_dump"]))
+    monkeypatch.setattr(finishing, "CHECKS", (*finishing.CHECKS, names["_core_dump"]))
     machine = Machine()
     job = machine.start("a")
     job.directory = str(tmp_path)

@@ -24,8 +24,7 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import WorkerHooks
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import Finisher, FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
 from p2p.worker.logs import empty_logs, job_logs
 from p2p.worker.logs.job_logs import JobLogs

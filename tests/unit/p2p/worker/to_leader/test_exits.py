@@ -12,8 +12,7 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import WorkerHooks
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import Finisher, FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
 from p2p.worker.to_leader.capacity import SLOW_SECONDS, ExitedAttempts
 from tests.unit.coordination.scheduling.virtual_cluster import box
