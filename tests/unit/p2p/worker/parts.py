@@ -1,13 +1,13 @@
 """Builds parts of a worker for tests that need only some of their collaborators."""
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
+from p2p.worker.folders.job_folders import FolderOutcomes
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.inputs.hub_caches import HubCaches
 from p2p.worker.inputs.remote import RemoteInputs
 from p2p.worker.inputs.work_folder import WorkFolders
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.finishing import Finisher, FinishingParts
 from p2p.worker.lifecycle.job_files import AttemptFiles
 from p2p.worker.lifecycle.preparing import Preparer
 from p2p.worker.outputs.outside_files import OutsideFiles
@@ -17,7 +17,9 @@ from p2p.worker.outputs.undeclared import UndeclaredFiles
 def new_job_files(files, snapshots, work=None):
     undeclared = UndeclaredFiles()
     outside = OutsideFiles(undeclared, lambda: None, {})
-    return AttemptFiles(files, work, snapshots, WorkerHooks(), undeclared=undeclared, outside=outside)
+    return AttemptFiles(
+        files, work, snapshots, WorkerHooks(), undeclared=undeclared, outside=outside, outcomes=Mock(FolderOutcomes)
+    )
 
 
 def new_preparer(job_files):

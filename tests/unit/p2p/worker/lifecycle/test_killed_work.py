@@ -6,6 +6,7 @@ import socket
 import subprocess
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,8 +17,7 @@ from p2p.runner.linux.processes import read_stat
 from p2p.runner.masking import Mask
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.lifecycle.killed_work import killed_work
-from p2p.worker.lifecycle.results import result_of
+from p2p.worker.lifecycle.results import killed_work, result_of
 from tests.support.nodes import wait_until
 
 REPORT = AttemptReport("job", 1, "exited", started_ms=1, exit_code=0, reason="exit", error="it left a process")
@@ -118,7 +118,9 @@ def test_process_that_computes_fails_the_job_without_a_retry(scene):
     for _ in range(watch.RECENT_LOOKS):
         scene.look()
     assert scene.verdict().startswith("'sh -s train' was still working")
-    result = result_of(SimpleNamespace(node="n", smallest_gpu_mb=lambda job: 0), REPORT, scene.job)
+    result = result_of(
+        SimpleNamespace(node="n", smallest_gpu_mb=lambda job: 0, folder_outcomes=Mock()), REPORT, scene.job
+    )
     assert (result.ok, result.retryable, result.cause) == (False, False, "incomplete_result")
     assert "still working" in result.error
 
