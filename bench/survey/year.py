@@ -33,6 +33,7 @@ from coordination.queue.tables.files import Outputs
 from p2p.features.pools.store import PAST_MACHINE
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, Tree, tree_of
+from p2p.worker.folders.job_folders import FolderOutcomes
 from p2p.worker.logs import log_trees
 from tests.support.nodes import NodeProcess
 
@@ -180,12 +181,14 @@ def _store(holders: Sequence[NodeProcess], path: bytes, content: bytes, at_ms: i
 def _add_folders(node: NodeProcess, jobs: Sequence[str]) -> None:
     """The directories of the newest attempts."""
     at_ms = int(time.time() * 1000) - 3_600_000
+    outcomes = FolderOutcomes(node.data / "jobs")
     for id in jobs:
         folder = f"{node.data}/jobs/{id}.1"
         for name in ("", "checkpoints", "outputs", "work", "work/games"):
             os.mkdir(f"{folder}/{name}")  # noqa: PTH102 - a Path costs more than the call
         for name in ("stdout", "stderr", "work.manifest", "work/play.sh", f"work/games/{id}.bin"):
             _write(f"{folder}/{name}", f"game {id}\n".encode() if name == "stdout" else b"", at_ms)
+        outcomes.note_end(folder, failed=False)
         os.utime(folder, (at_ms / 1000, at_ms / 1000))
 
 

@@ -1,8 +1,8 @@
 """Turns a stored job back into the body of ``POST /jobs``. This is the inverse of
 `coordination.leader.submitting.submission`.
 
-A field that is stored as it was submitted needs no code here. `tests/unit/coordination/test_specs.py` fails for a field
-that does not survive the round trip.
+A field that is stored as it was submitted needs no code here. `tests/unit/coordination/reads/test_specs.py` fails for a
+field that does not survive the round trip.
 """
 
 from __future__ import annotations

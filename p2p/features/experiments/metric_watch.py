@@ -129,7 +129,7 @@ class MetricWatch(AttemptHook, MetricReader):
         def read() -> WatchedPoints:
             with attempt.lock:
                 self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
-                lacks_earlier = job.attempt > 1 and not attempt.collector.has_history
+                lacks_earlier = job.attempt > 1 and not attempt.collector.has_saved_values
                 return WatchedPoints(attempt.collector.series(name), attempt.collected is not None, lacks_earlier)
 
         return read

@@ -17,7 +17,7 @@ WINS, LOSES, UNCLEAR = "it has won", "it has lost", "its result is unclear"
 
 
 class Ending(NamedTuple):
-    """What a worker reports. A metric is a row of `coordination.jobs.metric_summary.packed`."""
+    """What a worker reports. A metric is a row of `coordination.jobs.experiments.metric_summary.packed`."""
 
     result: bytes | None = None
     metrics: bytes | None = None

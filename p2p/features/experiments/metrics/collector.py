@@ -53,7 +53,7 @@ class MetricCollector:
         restored: Mapping[str, bytes] | None = None,
         best: BestFiles | None = None,
     ) -> None:
-        self._job, self.has_history = job, history is not None
+        self._job, self.has_saved_values = job, history is not None
         self.best = best or BestFiles(job, {})
         self._restored = {path: RestoredSamples(sums) for path, sums in (restored or {}).items()}
         patterns = job.spec.metrics
@@ -173,7 +173,7 @@ class MetricCollector:
         has_read = job.spec.checkpoint is not None or job.resumption.has_read_restored
         return AttemptStart(
             job.attempt > 1,
-            self.has_history,
+            self.has_saved_values,
             has_checkpoint,
             has_read,
             replaced,

@@ -21,7 +21,7 @@ class AttemptStart(NamedTuple):
     """What is known about the start of an attempt. See the fields of `LocalJob`."""
 
     is_retry: bool = False
-    has_history: bool = False
+    has_saved_values: bool = False
     has_checkpoint: bool = False
     has_read: bool | None = None
     replaced_unread: bool = False
@@ -103,7 +103,7 @@ class Metric:
         if self.saved is not None or not start.is_retry or start.replaced_unread:
             return extent
         if self.axis is None:
-            follows = 0.0 if start.has_checkpoint and not start.has_history else math.nan
+            follows = 0.0 if start.has_checkpoint and not start.has_saved_values else math.nan
         else:
             interval = saved_values.usual_interval([], values.points)
             follows = step - 1.5 * interval if (step := values.points[0].step) > 1.5 * interval else math.nan

@@ -77,7 +77,7 @@ def metric(earlier, values, steps=None):
     return Metric("val", "patterns", own, earlier)
 
 
-RESUMED = AttemptStart(is_retry=True, has_history=True, has_checkpoint=True, has_read=True)
+RESUMED = AttemptStart(is_retry=True, has_saved_values=True, has_checkpoint=True, has_read=True)
 CASES = {
     "repeated steps replace lost work": (saved([5, 4, 1], [1, 2, 3], saved_at=21), [3, 2], [3, 4], [5, 4, 3, 2], ""),
     "a first evaluation at step 0": (saved([5, 1, 4], [1, 2, 3]), [9, 3], [0, 4], [5, 1, 4, 3], ""),
