@@ -1,7 +1,7 @@
 """Schedules of recurring jobs: their validation, and their records. `due_times` says when they are due.
 
-`coordination.leader.auto_submit.schedules` submits due jobs on the leader. `schedule_table` stores each schedule's next
-due time, so that a new leader neither repeats nor misses a run.
+`coordination.leader.auto_submit.schedules` submits due jobs on the leader. `coordination.queue.tables.schedules` stores
+each schedule's next due time, so that a new leader neither repeats nor misses a run.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ Three rules keep the replicas identical:
 
 Start with `commands`, then read `EDGES` in `state_machine` and ``schema.sql``. Most other modules own one table or one
 kind of update, and their statements are in ``queries.sql``. `pending_lanes` is the view that placement reads.
+`versions` publishes and deletes the versions of named files, `retry` has the queue's side of a retry, and
+`tables.snapshots` chooses the snapshots from which an attempt is restored.
 
 Read next: docs/internals/queue.md. Read-only queries are in `coordination.reads`.
 """

@@ -29,7 +29,7 @@ class Claimed(NamedTuple):
     snapshots: tuple[Recorded, ...] = ()  # to restore from, the best first
     array_seq: int = 0  # the number of its array, if it has one
     needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
-    repeated_for: tuple[str, ...] = ()  # see `repetitions.repetitions_in_force`
+    repeated_for: tuple[str, ...] = ()  # see `retry.repetitions_in_force`
     windows: Mapping[str, Sequence[tuple[int, str, str]]] | None = None  # by path; see `versions.choosing`
     earlier_may_run: bool = False  # see `causes.may_still_run`
     earlier_errors: tuple[FailedAttempt, ...] = ()  # only with `snapshots`

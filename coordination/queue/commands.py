@@ -119,7 +119,7 @@ class AttemptDone(NamedTuple):
     cause: str  # "exit", "timeout", "runner_lost", …: becomes part of the reason. See `UNSPENT`
     gpu_memory_mb: int = 0  # of the smallest GPU it had; 0 when it had none
     checkpoint: bytes | None = None  # JSON, for the attempt that follows
-    outputs: bytes | None = None  # JSON: the tree of its outputs; see `file_table.Outputs`
+    outputs: bytes | None = None  # JSON: the tree of its outputs; see `tables.files.Outputs`
     saved: bytes | None = None  # as in `Began`
     metrics: bytes | None = None  # JSON: see `metric_summary.packed`
     details: Details | None = None  # None without an error, and in entries that were stored without codes
@@ -148,7 +148,7 @@ class JobSnapshot(NamedTuple):
     id: str
     attempt: int
     taken_ms: int
-    members: tuple[bytes | None, ...]  # by rank: JSON, see `snapshot_table.Snapshot`; None for a member without files
+    members: tuple[bytes | None, ...]  # by rank: JSON, see `tables.snapshots.Snapshot`; None if a member has no files
 
 
 class SpareSnapshot(NamedTuple):
@@ -378,7 +378,7 @@ class DropSnapshots:
 @dataclass(frozen=True, slots=True)
 class KeepLogs:
     """Records that the tree `root` has the logs of these attempts of `worker`, whatever the state of their jobs. An
-    item replaces an earlier copy of the same log, unless that is final or newer. `root` is `log_table.EMPTY` for
+    item replaces an earlier copy of the same log, unless that is final or newer. `root` is `tables.logs.EMPTY` for
     attempts that wrote nothing."""
 
     at_ms: int
@@ -457,7 +457,7 @@ class PinUrl:
 @dataclass(frozen=True, slots=True)
 class ReachRungs:
     """Records an array member's `values` at rungs of early stopping, and compares each with those of the other members
-    (`rung_table`). The result is whether the job must stop. It is False for an attempt that is not the newest."""
+    (`tables.rungs`). The result is whether the job must stop. It is False for an attempt that is not the newest."""
 
     at_ms: int
     values: tuple[Rung, ...]
@@ -837,8 +837,8 @@ class SavedPath(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PublishPaths:
-    """Makes a version of each of these saves of a running service (`versions.making`). The result has an
-    `Outcome` for each."""
+    """Makes a version of each of these saves of a running service (`versions.making`). The result has a
+    `SaveOutcome` for each."""
 
     at_ms: int
     id: str
@@ -897,7 +897,7 @@ class AccessChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ChangeAccess:
-    """Applies all of these changes to the access records (`access_table`), or none."""
+    """Applies all of these changes to the access records (`tables.access`), or none."""
 
     at_ms: int
     changes: tuple[AccessChange, ...]
@@ -919,14 +919,14 @@ class AuditRecord(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Audit:
-    """Appends records to the audit log (`audit_table`)."""
+    """Appends records to the audit log (`tables.audit`)."""
 
     at_ms: int
     records: tuple[AuditRecord, ...]
 
 
 class Settled(NamedTuple):
-    """The state of a job's `n`-th notification. `deliveries` is JSON; see `notification_table.Notification`."""
+    """The state of a job's `n`-th notification. `deliveries` is JSON; see `tables.notifications.Notification`."""
 
     seq: int
     n: int

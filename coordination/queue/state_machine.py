@@ -5,8 +5,8 @@ costs. Times, ids and placements come from the command (`coordination.queue.comm
 source, and every SELECT that feeds a decision has a total order, so all voters that apply the same entries have the
 same rows. Voters of different versions also compare the text that it stores and returns, so do not reword it.
 
-`arrays`, `dependencies`, `file_table`, `parts`, `pending_lanes`, `schedule_table` and `pruning` manage their own tables
-on the same connection. `p2p.raft.driver` delivers the entries, and `coordination.reads.reader` serves queries.
+`arrays`, `dependencies`, `parts`, `pending_lanes`, `pruning` and the modules in `tables` manage their own tables on the
+same connection. `p2p.raft.driver` delivers the entries, and `coordination.reads.reader` serves queries.
 """
 
 from __future__ import annotations

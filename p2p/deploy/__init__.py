@@ -10,7 +10,7 @@
        ├── rolling.py             which node restarts next; a pure function
        ├── tunnel.py              a local port that leads to a live node
        ├── host_pool.py           runs an action on all hosts, with limited concurrency ── uv_python.py
-    host.py ── remote.py ══ SSH ══> onhost/ ── p2p.startup.respawn (restarts the node without systemd)
+    host.py ── ssh/remote.py ══ SSH ══> onhost/ ── p2p.startup.respawn (restarts the node without systemd)
        └── layout.py              the files that a host should have
     invite.py ══ the cluster's API ══> join.py ── onhost/     a machine that joins without SSH
 

@@ -1,7 +1,7 @@
 """Submits the jobs of schedules when they are due. Runs on the leader.
 
-The schedules and their next due times are in the queue. Each run names its due time, and `schedule_table` accepts it
-only if that time is current, so a run happens only once.
+The schedules and their next due times are in the queue. Each run names its due time, and
+`coordination.queue.tables.schedules` accepts it only if that time is current, so a run happens only once.
 """
 
 from __future__ import annotations

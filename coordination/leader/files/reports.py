@@ -1,4 +1,4 @@
-"""Combines the locations of trees (`file_holders`) with their owners (`coordination.reads.files.owners`)."""
+"""Combines the locations of trees (`holders`) with their owners (`coordination.reads.files.owners`)."""
 
 from __future__ import annotations
 

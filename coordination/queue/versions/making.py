@@ -8,16 +8,19 @@ leader changes, and before any dependent starts.
 A job with the field `publish` gets its version in this order:
 
 1. The state machine applies a `Finish` with a successful attempt (`_finish_attempt` in
-   `coordination.queue.state_machine`), and calls `publish`. That describes the job's outputs as an `Offer`.
+   `coordination.queue.state_machine`), and calls `publish`. That describes the job's outputs as an `Offer`. The worker
+   has already failed an attempt whose result is not whole (`judge` in `p2p.worker.lifecycle.results`).
 2. `make_version` checks the gate. The job must not be *stale*, which means that what it has read was replaced or
    withdrawn while it ran (`_why_stale`). Its numbers must meet its `publish_if`, which `unmet` in
    `coordination.jobs.values.publish_if` judges.
 3. It checks the content. The outputs must be whole (`whole_outputs`), and a triggered job must not bring back what a
-   user has dropped. The job's user must be allowed to change the name.
+   user has dropped. The job's user must be allowed to change the name, and the cluster must be within its limit on
+   versions. Outputs that equal the newest version make no new one if the job has read or made that version.
 4. It adds the row to the table ``files``, under a number that the name has never had. It also records the version's
    ancestors (`descent`), by which a roll-back finds it.
 5. `publish` returns the result that the state machine records. If a check has raised `Withheld`, the job completes with
-   a warning and no version. Any other problem fails the job, without a retry.
+   a warning and no version. That happens for an unmet `publish_if`, for dropped content, and for a stale job that is
+   recurring. Any other problem, including a stale job that a user has submitted, fails the job without a retry.
 6. The state machine finishes the job. A completed job of the populator then uses up the versions that triggered it,
    unless it was stale (`Tracking.finished` in `tracking`, which calls `note_completed` in `series`).
 

@@ -8,7 +8,7 @@ decisions that the user needs.
 `p2p.merge` adds the results of earlier runs to the upload, and `earlier_copies` finds those that components have left
 on the cluster.
 
-After the submission, `grid` follows an array. `bring_back` has the job's files merged into the project by `p2p.merge`,
-and reports the result. `early_download` fetches them while the cluster still copies them. `offline` waits for a lost
-connection.
+After the submission, `streams` prints the job's output, and `grid` follows an array. `bring_back` has the job's files
+merged into the project by `p2p.merge`, and reports the result. `early_download` fetches them while the cluster still
+copies them. `offline` waits for a lost connection.
 """

@@ -10,7 +10,8 @@ returned in `LocalJob.preparation`. A step may be cancelled wherever it waits, b
 
 `starting` calls `Preparer.begin`, and afterwards sends the job to the runner. A job that needs no step skips this
 module (`LocalJob.needs_preparation`). The largest steps are in `p2p.worker.inputs.work_folder`, which builds the
-working directory, and in `JobSnapshots`, which restores it. Features add theirs through `p2p.worker.hooks`.
+working directory, and in `p2p.worker.snapshots.restoring`, which restores it. Features add theirs through
+`p2p.worker.hooks`.
 """
 
 from __future__ import annotations

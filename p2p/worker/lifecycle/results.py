@@ -3,7 +3,7 @@
 **A job completes only if its result is whole**, because a completed job is published, is cached and starts its
 dependents. An attempt whose process has succeeded therefore fails if an output is absent or was dropped, if its
 background work was killed, or if an earlier attempt has left something unfinished
-(`p2p.worker.snapshots.earlier_work`). It keeps its files, and is not retried, because the same program would leave the
+(`p2p.snapshots.earlier_work`). It keeps its files, and is not retried, because the same program would leave the
 same result.
 
 `outbox` calls `collect_results` once the steps in `finishing` have stored an attempt's files. `result_of` then

@@ -4,8 +4,9 @@
 the same one.** A member that fell back to an older snapshot alone would train with a state that the others have left
 behind. So it fails to start instead, if the other members may have got the newer one.
 
-The leader sends the snapshots with the claim, in the order in which to try them. `JobSnapshots.restore` calls
-`restore`:
+The leader sends the snapshots with the claim, in the order in which to try them. `SnapshotTable.to_restore` in
+`coordination.queue.tables.snapshots` chooses them, and chooses none if a failed job has nothing to continue from.
+`JobSnapshots.restore` calls `restore`:
 
 1. For each snapshot, it downloads the trees, and `p2p.snapshots.restore` writes their files. If a tree is unavailable,
    it tries the next snapshot, and the job gets a warning.
