@@ -35,6 +35,7 @@ JOBS, SETUP, UV_CACHE, INPUTS = "jobs", "setup", "uv-cache", "files/folders"
 BUILD_CACHES, BUILD_CACHES_LOCK = "caches", "caches.lock"  # in `SETUP`
 FOLDERS = (JOBS, SETUP, UV_CACHE, INPUTS)
 OWNER = "data"
+OUTCOMES = ".outcomes"  # in `JOBS`: see `p2p.worker.folders.job_folders`
 EARLIER_JOBS = "jobs.earlier"  # in the data folder: attempts that could not be moved to another file system
 PROJECT_FILES = (
     ".git", ".hg", ".venv", "pyvenv.cfg", "pyproject.toml", "setup.py", "setup.cfg", "uv.toml", ".python-version",
@@ -269,6 +270,9 @@ def _link_attempts(source: Path, target: Path) -> None:
     number = 1
     while earlier.exists():
         earlier = source.with_name(f"{EARLIER_JOBS}.{(number := number + 1)}")
+    if (source / OUTCOMES).is_dir():  # new attempts need the records too, so they must not stay behind
+        shutil.copytree(source / OUTCOMES, target / OUTCOMES, dirs_exist_ok=True)
+        delete(source / OUTCOMES)
     names = [path.name for path in source.iterdir()]
     for name in names:
         delete(target / name)

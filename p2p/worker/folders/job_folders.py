@@ -36,6 +36,7 @@ from coordination.responses import says
 from coordination.space import node_plan
 from coordination.space.amounts import Space
 from coordination.space.node_plan import Folder
+from p2p.filestore.storing.job_storage import OUTCOMES
 from p2p.job_folder import folder_paths
 from p2p.job_folder.folder_layout import WORK
 from p2p.system import disk_space
@@ -43,7 +44,6 @@ from p2p.transfer.durable import delete
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.inputs.copies`
 WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.inputs.window_copies`
-OUTCOMES = ".outcomes"  # likewise: the records
 _BLANK = "blank"  # in `OUTCOMES`: the file to which the records are hard links
 _NO_ATTEMPTS = (INPUT_COPIES, WINDOW_COPIES, OUTCOMES, folder_paths.OF_CONFINED)
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start

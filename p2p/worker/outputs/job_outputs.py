@@ -104,7 +104,7 @@ def _outputs_of(
         owes_outputs = False
         warnings += undeclared.left_behind(job, owes_outputs=False, stored=_linked_in_work(final))
     else:
-        scanned, more = undeclared.collect(job, owes_outputs=owes_outputs)
+        scanned, more, _ = undeclared.collect(job, owes_outputs=owes_outputs)
         warnings += more
         if final is not None and final.taken is not None and may_fall_back(job):
             result = merged(result, final.in_checkpoint_dir, CHECKPOINT_DIR)

@@ -50,6 +50,7 @@ class UndeclaredOutputs(NamedTuple):
 
     scanned: Scanned | None
     warnings: list[JobWarning]
+    exceeds_limit: bool = False  # some files are only in the attempt's folder
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,7 +83,10 @@ class UndeclaredFiles:
 
     def collect(self, job: LocalJob, *, owes_outputs: bool = True) -> UndeclaredOutputs:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
-        return job.act(self._collect, job, owes_outputs)
+        outputs = job.act(self._collect, job, owes_outputs)
+        if outputs.exceeds_limit:
+            protect(job.folder)  # the job has no right to the records
+        return outputs
 
     def _collect(self, job: LocalJob, owes_outputs: bool) -> UndeclaredOutputs:
         if job.spec.recurring and not may_fall_back(job):
@@ -97,14 +101,12 @@ class UndeclaredFiles:
         if rest_is_scratch(job, owes_outputs=owes_outputs):
             warnings = list(filter(SOME_OUTPUTS_DROPPED.matches, warnings))
         if left:
-            protect(job.folder)
             limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
             reason = f"exceeded the limit for undeclared files ({limit})"
             text = f"{_summary(left)} {reason}. {self._advice(job, base, left)}"
             warnings.insert(0, SOME_OUTPUTS_DROPPED(text, undeclared=True))
-        return UndeclaredOutputs(
-            scanned if scanned.tree.entries else None, [*warnings, *self._strays(job, owes_outputs)]
-        )
+        warnings += self._strays(job, owes_outputs)
+        return UndeclaredOutputs(scanned if scanned.tree.entries else None, warnings, exceeds_limit=bool(left))
 
     def left_behind(
         self, job: LocalJob, *, owes_outputs: bool = True, stored: Container[bytes] = ()

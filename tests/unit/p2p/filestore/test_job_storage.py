@@ -11,7 +11,7 @@ import pytest
 
 from p2p.filestore.storing import job_storage
 from p2p.filestore.storing.job_storage import FOLDERS, PROJECT_FILES
-from p2p.worker.folders.job_folders import JobFolders
+from p2p.worker.folders.job_folders import FolderOutcomes, JobFolders
 
 
 @pytest.fixture
@@ -96,6 +96,16 @@ def test_attempts_on_another_file_system_are_linked_until_they_expire(
     assert not (data / "files/folders").is_symlink(), "inputs are hard links to the store"
     assert JobFolders(jobs).make_room((), 1 << 62) == 1
     assert not list(jobs.iterdir()) and not list((data / "jobs.earlier").iterdir())
+
+
+def test_outcomes_move_to_another_file_system_and_do_not_depend_on_the_old_one(
+    data: Path, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    FolderOutcomes(data / "jobs").note_end(data / "jobs/a.1", failed=True)
+    monkeypatch.setattr(job_storage, "_same_mount", lambda *_: False)
+    jobs = prepare(data, home)
+    shutil.rmtree(data / "jobs.earlier")
+    assert FolderOutcomes(jobs).read() == {"a.1": {"failed"}}
 
 
 def test_copy_of_a_data_folder_gets_its_own_job_folders(data: Path, home: Path) -> None:

@@ -31,7 +31,7 @@ from pathlib import Path
 from types import SimpleNamespace as Stub
 from p2p.runner.address import PAUSE_SOCKET_NAME, connect_to
 from p2p.runner.linux.processes import read_stat
-from p2p.worker.snapshots import pausing
+from p2p.snapshots import pausing
 
 pid, pausing.LIMIT_SECONDS, folder = int(sys.argv[1]), float(sys.argv[2]), sys.argv[3]
 spec = Stub(may_be_paused=True, image="")

@@ -79,7 +79,7 @@ def test_environments_caches_core_dumps_and_inputs_are_not_results(tmp_path: Pat
     (job.work / "empty").mkdir()
     os.mkfifo(job.work / "pipe")
     (job.work / "datasets").symlink_to("/mnt/datasets")
-    assert POLICY.collect(job) == (None, [])
+    assert POLICY.collect(job) == (None, [], False)
     write(job.work, "core.csv", "models/tuned/w")
     assert kept(job) == ["core.csv", "models/tuned/w"]
 
