@@ -55,9 +55,10 @@ class Snapshot(NamedTuple):
     """The files of one process of a job at one moment.
 
     The next attempt is restored from the tree `whole`. `outputs` and `checkpoints` are the parts of it that users
-    fetch, and None if they are empty. `name` is the newest entry of $P2P_CHECKPOINT_DIR. `resumes` is set if there are
-    checkpoints or declared outputs, from which another attempt can continue. `metrics` is the job's summary at that
-    moment (`metric_summary.packed`).
+    fetch, and None if they are empty. `name` is the newest entry of $P2P_CHECKPOINT_DIR. `resumes` is set if it has a
+    checkpoint or any kept file of the working directory, from which another attempt can continue. Without declared
+    outputs, a user's job keeps all that it writes there. Only $P2P_OUTPUT_DIR does not count. `metrics` is the job's
+    summary at that moment (`metric_summary.packed`).
 
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
     work. That is a guess, which ranks snapshots and estimates the work at risk. Retries depend on three observations
@@ -415,7 +416,8 @@ class SnapshotTable:
         return {root for (root,) in rows}
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
-        """Drops each snapshot of job number `seq` that has one of these trees, as a whole."""
+        """Drops each snapshot of job number `seq` that has one of these trees, as a whole. Only a retry by hand does
+        this. An automatic retry still gets a lost snapshot, because its node may return, and the worker skips it."""
         run = self._run
         for root in roots:
             for (n,) in run("SELECT n FROM snapshot_trees WHERE seq = ? AND root = ?", (seq, root)).fetchall():

@@ -13,6 +13,9 @@ The leader sends the snapshots with the claim, in the order in which to try them
 2. If no snapshot can be restored, the attempt starts from the beginning. A component that continues an earlier run
    starts from the files of that run instead (`p2p.snapshots.continuing`).
 
+If an attempt has failed with its restored files before it changed any, the leader may have it repeated once with
+`starts_afresh`. That attempt gets only the snapshot's output and checkpoint directories, and not its working directory.
+
 `JobSnapshots.restore` then adds the arguments of `resume_with`, and `same_path` keeps absolute paths in checkpoints
 valid.
 """
