@@ -168,7 +168,7 @@ async def _change(request: web.Request, name: str, write: Callable[[StoredPools]
         await write(await loop.store.read())
 
     def is_conflict(error: Exception) -> bool:
-        return isinstance(error, Refused) and error.status == 409 and error.field != "name"
+        return isinstance(error, Refused) and error.status == 409
 
     try:
         await IMMEDIATE.retry_async(read_and_write, on=is_conflict, tries=MOST_TRIES)
