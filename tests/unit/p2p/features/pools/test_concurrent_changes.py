@@ -23,4 +23,4 @@ async def test_write_that_the_queue_rejects_as_outdated_is_repeated(monkeypatch)
     loop = SimpleNamespace(store=SimpleNamespace(read=AsyncMock(side_effect=readings)), on_changed=lambda name: None)
     monkeypatch.setattr(routes, "_report", AsyncMock())
     await routes._change(SimpleNamespace(app={routes.LOOP: loop}), "rented", write)
-    assert len(results) == 2 and queue.rows("access") == []
+    assert [isinstance(result, Exception) for result in results] == [True, False]
