@@ -27,12 +27,10 @@ NOT_IN_KEY |= {
     "awaits",
     "indirect",
     "series",
-    "was_stale",
     "recurring",
     images.BATCH,
 }
-NOT_IN_KEY |= {"untrusted_attempts", "untrusted_input", "untrusted_author", "untrusted_component"}
-NOT_IN_KEY |= {"definition_version"}
+NOT_IN_KEY |= {"untrusted_input", "untrusted_author", "definition_version"}
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
 _KEY = re.compile(rf"({PREFIX}[0-9a-f]{{40}})(?:/\w+)?")

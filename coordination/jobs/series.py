@@ -14,7 +14,6 @@ from typing_extensions import TypedDict
 
 KEY_PREFIX = "after:"  # of the unique key of a triggered job
 MARK: Final = "series"  # its key in a job's spec
-WAS_STALE: Final = "was_stale"  # likewise: the job has completed from a stale start, and so has used nothing
 REPLACED = "replaced"  # among the totals of a kind: its jobs that were withdrawn for another definition
 STARTS = "starts"  # likewise: the starts of its instances, each of which has used a seed
 PAUSE_AFTER_FAILURES = 10  # in a row, of a kind with `pending`; more jobs would only waste resources
@@ -59,8 +58,6 @@ class SeriesMark(TypedDict):
     definition: NotRequired[str]  # of the populator's jobs: a digest of the kind (`definition_digests`)
     after: NotRequired[Mapping[str, int]]  # the trigger that has submitted it
     seed: NotRequired[str]  # of an instance: the param that gets a new value at each start
-    # Once its inputs are chosen, by name: the last version that was used before, and the last that its completion uses.
-    uses: NotRequired[Mapping[str, list[int]]]
 
 
 def place_of(spec: Mapping[str, Any]) -> SeriesMark | None:

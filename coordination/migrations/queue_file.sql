@@ -262,6 +262,8 @@ CREATE TABLE IF NOT EXISTS version_holds (
     name TEXT NOT NULL, version INTEGER NOT NULL, tag TEXT NOT NULL, PRIMARY KEY (name, version, tag)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS version_holds_by_tag ON version_holds (name, tag, version);
+-- Of a job or an array (coordination/queue/tables/job_notes). `body` is JSON.
+CREATE TABLE IF NOT EXISTS job_notes (seq INTEGER PRIMARY KEY, body TEXT NOT NULL);
 -- Of a job or an array. `inputs` lists the versions that were fixed before its start, and `published` is JSON.
 CREATE TABLE IF NOT EXISTS job_descent (
     seq INTEGER PRIMARY KEY, ancestors TEXT NOT NULL, known_cuts INTEGER NOT NULL, inputs TEXT NOT NULL,

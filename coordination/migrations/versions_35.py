@@ -20,8 +20,9 @@ from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
-from coordination.queue.tables import file_times, lineage
+from coordination.queue.tables import file_times, job_notes, lineage
 from coordination.queue.tables.files import MAX_VERSIONS, FileTable, Outputs, PutAnswer, Version
+from coordination.queue.tables.job_notes import JobNotes
 from coordination.queue.tables.kept_jobs import IS_PINNED
 from coordination.queue.tables.tree_refs import INPUTS, TREE_REFS
 from coordination.queue.versions import descent, keeping, making, series
@@ -34,7 +35,7 @@ _MADE = "SELECT name, version, job, made_from FROM lineage JOIN files USING (nam
 _STATES_OF_LOOPS = "SELECT seq, name, version FROM lineage JOIN jobs ON id = job WHERE name LIKE ? ORDER BY 2, 3"
 _WITH_SOURCES = (
     "SELECT seq, spec FROM jobs WHERE instr(spec, '\"inputs\":{') OR instr(spec, '\"from\":{') "
-    "OR instr(spec, '\"published\":') ORDER BY seq"
+    "OR seq IN (SELECT seq FROM job_notes WHERE body ->> 'published') ORDER BY seq"
 )
 
 
@@ -59,8 +60,8 @@ def _describe_jobs(run: RunStatement) -> None:
         descent.note_job(run, seq, specs.of_template(template))
     for seq, stored in run(_WITH_SOURCES).fetchall():
         descent.note_job(run, seq, spec := specs.parsed(stored))
-        if "published" in spec:
-            descent.note_publication(run, seq, str(spec["publish"]), spec["published"])
+        if version := job_notes.of(run, seq).get("published"):
+            descent.note_publication(run, seq, str(spec["publish"]), version)
 
 
 def _describe_versions(run: RunStatement, made: list[tuple[str, int, str, str]]) -> None:
@@ -72,7 +73,7 @@ def _describe_versions(run: RunStatement, made: list[tuple[str, int, str, str]])
             else:
                 parts += descent.of_jobs(run, read["job"])
         stored = run("SELECT spec FROM jobs WHERE id = ?", (job,)).fetchall()
-        definition = making.definition_of(specs.parsed(stored[0][0])) if stored else None
+        definition = making.definition_of(specs.parsed(stored[0][0]), {}) if stored else None
         ancestors = json.dumps(descent.merged(run, parts).highest)
         run("INSERT OR REPLACE INTO version_facts VALUES (?,?,?,?,?)", (name, version, ancestors, version, definition))
 
@@ -89,10 +90,10 @@ def publish(
     if (name := job.get("publish")) is None:
         return item
     newest = files.newest(name)
-    passed_on = making.passed_on(job, item)
+    passed_on, notes = making.passed_on(job, item), job_notes.of(run, seq)
     try:
-        left = _outputs_to_publish(run, kind, job, passed_on, newest)
-        tags = tuple(newest.tags.split()) if left.root == newest.root else making.tags_of(job, item.id, item.attempt)
+        left = _outputs_to_publish(run, kind, job, notes, passed_on, newest)
+        tags = tuple(newest.tags.split()) if left.root == newest.root else making.tags_of(notes, item.id, item.attempt)
         command = c.PutFiles(now_ms, name, *left, newest.kind, tags, newest.copies, 0, **job["publisher"],
                              numbers_once=has_lineage, job=item.id if has_lineage else "",
                              times=Outputs.times_in(passed_on.outputs or b"{}"))  # fmt: skip
@@ -101,8 +102,8 @@ def publish(
     except (Failed, publish_if.LacksNumber) as problem:
         return making.as_failed(item, name, problem)
     except Withheld as withheld:
-        return making.as_withheld(run, seq, spec, item, name, withheld)
-    making.note_outcome(run, seq, spec, made["version"], was_stale=False)
+        return making.as_withheld(run, seq, item, name, withheld)
+    making.note_outcome(run, seq, made["version"], was_stale=False)
     if has_lineage and (caveat := making.stale_caveat(run, job, newest.version)):
         what = "was published, although" if made["created"] else "has the same content as its outputs, but"
         return making.warned(
@@ -111,10 +112,12 @@ def publish(
     return item
 
 
-def _outputs_to_publish(run: RunStatement, kind: str, job: StoredSpec, item: c.AttemptDone, newest: Version) -> Outputs:
+def _outputs_to_publish(
+    run: RunStatement, kind: str, job: StoredSpec, notes: JobNotes, item: c.AttemptDone, newest: Version
+) -> Outputs:
     condition = job.get("publish_if")
     unmet = _unmet(condition, item.result, item.metrics) if isinstance(condition, dict) else []
-    if stale := _why_stale(run, kind, job, newest.version):
+    if stale := _why_stale(run, kind, job, notes, newest.version):
         raise Withheld("stale", stale)
     if unmet:
         raise Withheld("publish_if", " and ".join(unmet))
@@ -123,7 +126,7 @@ def _outputs_to_publish(run: RunStatement, kind: str, job: StoredSpec, item: c.A
     return left
 
 
-def _why_stale(run: RunStatement, kind: str, job: StoredSpec, newest: int) -> str:
+def _why_stale(run: RunStatement, kind: str, job: StoredSpec, notes: JobNotes, newest: int) -> str:
     name = job["publish"]
     latest = [given for given in job.get("inputs", {}).values() if given.get("choice") == choices.LATEST]
     if own := [given for given in latest if given["name"] == name]:
@@ -131,7 +134,7 @@ def _why_stale(run: RunStatement, kind: str, job: StoredSpec, newest: int) -> st
             return f"it has read {dropped}, which was dropped by hand"
         if own[0]["version"] != newest:
             return making.outdated_start(name, own[0]["version"], newest)
-    if MARK in job and series.is_superseded(run, kind, job[MARK]):
+    if MARK in job and series.is_superseded(run, kind, job[MARK], notes.get("uses", {})):
         return "the versions that triggered it have already been used"
     return ""
 

@@ -36,6 +36,7 @@ _OF_ARRAYS = (
     "image_pins",
     "url_pins",
     "job_descent",
+    "job_notes",
 )
 
 

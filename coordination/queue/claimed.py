@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from coordination.queue.failed_attempts import FailedAttempt
 from coordination.queue.tables.files import Saved
+from coordination.queue.tables.job_notes import UntrustedAttempts
 from coordination.queue.tables.snapshots import Recorded
 
 
@@ -33,3 +34,4 @@ class Claimed(NamedTuple):
     windows: Mapping[str, Sequence[tuple[int, str, str]]] | None = None  # by path; see `versions.choosing`
     earlier_may_run: bool = False  # see `causes.may_still_run`
     earlier_errors: tuple[FailedAttempt, ...] = ()  # only with `snapshots`
+    untrusted: UntrustedAttempts | None = None  # see `origins`

@@ -17,7 +17,7 @@ from coordination.queue import specs, traits
 from coordination.queue.arrays import Array, ArrayTable
 from coordination.queue.commands import NewJob, NoteWaiting
 from coordination.queue.dependencies import Dependencies
-from coordination.queue.tables import deleted_files
+from coordination.queue.tables import deleted_files, job_notes
 
 _LAST_START_OR_RETRY = (
     "SELECT state FROM history WHERE seq > ?1 AND seq <= ?1 + ?2 AND (state = 'running' OR reason = ?3) "
@@ -64,13 +64,12 @@ class Components:
         if new == "failed" or (new in FINISHED and array is None):
             self.note(id, lane)
         elif old == "running" and new in NOT_STARTED and (array is None or array.size == 1):
-            spec = specs.changed(self._spec(id), {"restarted_at": index})
-            self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (spec, seq))
+            job_notes.change(self._run, seq, restarted_at=index)
 
     def note_waiting(self, command: NoteWaiting) -> None:
         for id in command.ids:
-            spec = specs.changed(self._spec(id), {"waited_until": command.until})
-            self._run("UPDATE jobs SET spec = ? WHERE id = ? AND state = 'claimed'", (spec, id))
+            for (seq,) in self._run("SELECT seq FROM jobs WHERE id = ? AND state = 'claimed'", (id,)).fetchall():
+                job_notes.change(self._run, seq, waited_until=command.until)
 
     def others(self, job: str) -> dict[str, str]:
         """The ids of all components but the first, by name."""

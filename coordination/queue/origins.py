@@ -1,11 +1,11 @@
-"""Records in a job's spec that it may run code of an untrusted node or of a member. `leader.trust_rules` acts on that.
+"""Records that a job may run code of an untrusted node or of a member. `leader.permissions.trust_rules` acts on that.
 
-The leader writes `INPUT` and `AUTHOR` when it pins a job's files. The queue writes `ATTEMPTS` in the entry that claims
-an attempt, so the mark precedes whatever that attempt leaves, and outlasts the node. A published version gets `TAG`,
-which outlasts the job.
+`INPUT` and `AUTHOR` describe a job's files, and are written into its spec together with them. The queue adds the note
+`untrusted_attempts` in the entry that claims an attempt, so the mark precedes whatever that attempt leaves, and
+outlasts the node. A published version gets `TAG`, which outlasts the job.
 
-The components of a job exchange files and data while they run. Once one of them is marked, `COMPONENT` in the first one
-marks all attempts from then on, with those that are in progress. An array has that mark in its template.
+The components of a job exchange files and data while they run. Once one of them is marked, the first one gets the note
+`untrusted_component`, which marks all attempts from then on, with those that are in progress.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ from coordination.queue.arrays import ArrayTable
 from coordination.queue.claimed import Claimed
 from coordination.queue.components import spec_of
 from coordination.queue.rows import RunStatement
-from coordination.queue.specs import UntrustedAttempts, UntrustedComponent
+from coordination.queue.tables import job_notes
 from coordination.queue.tables.access import UNTRUSTED_NODE, AccessReads
+from coordination.queue.tables.job_notes import UntrustedAttempts, UntrustedComponent
 
-ATTEMPTS: Final = "untrusted_attempts"
 INPUT: Final = "untrusted_input"
 AUTHOR: Final = "untrusted_author"
-COMPONENT: Final = "untrusted_component"
 ANY = b'"untrusted_'  # searching for it saves parsing the specs of other jobs
 TAG = "from-untrusted-node"
 
@@ -45,7 +44,7 @@ _EARLIER_COPIES = (
 def note_claims(
     run: RunStatement, arrays: ArrayTable, jobs: Sequence[Claimed], workers: Sequence[str]
 ) -> list[Claimed]:
-    """Marks the attempts that were just claimed on these workers. Returns them with their new specs."""
+    """Marks the attempts that were just claimed on these workers. Returns them with their marks."""
     untrusted = [name for name in workers if AccessReads(run).body(UNTRUSTED_NODE, name)]
     noted = [
         _noted(run, job, untrusted, len(workers)) if untrusted or job.attempt > 1 or ANY in job.spec else job
@@ -53,26 +52,27 @@ def note_claims(
     ]
     parts = {n: specs.parsed(job.spec) for n, job in enumerate(noted) if traits.is_component(job.requires)}
     for n, spec in parts.items():
-        if (mark := spec.get(ATTEMPTS)) and mark["last"] == noted[n].attempt:
+        if (mark := noted[n].untrusted) and mark["last"] == noted[n].attempt:
             _mark_components(run, arrays, spec["component"]["job"], mark["node"], noted[n].token)
     for n, spec in parts.items():
-        if whole := specs.parsed(spec_of(run, spec["component"]["job"])).get(COMPONENT):
+        if whole := job_notes.of_id(run, spec["component"]["job"]).get("untrusted_component"):
             marked = mark_attempt(
                 run, noted[n].seq, whole["node"], "components" if len(untrusted) < len(workers) else ""
             )
-            noted[n] = noted[n]._replace(spec=marked)
+            noted[n] = noted[n]._replace(untrusted=marked)
     return noted
 
 
 def _mark_components(run: RunStatement, arrays: ArrayTable, id: str, node: str, token: int) -> None:
     """A process cannot be confined later, so the attempts in progress become outdated if the cluster demands that."""
-    if COMPONENT not in (first := specs.parsed(spec_of(run, id))) and first:
+    first = specs.parsed(spec_of(run, id))
+    if first and "untrusted_component" not in job_notes.of_id(run, id):
         mark = UntrustedComponent(node=node, confined_at=token if confines_untrusted_code(run) else 0)
-        marked = specs.changed(spec_of(run, id), {COMPONENT: mark})
         if array := arrays.by_id(id):
-            arrays.set_spec(array, marked)
+            job_notes.change_array(run, arrays, array, untrusted_component=mark)
         else:
-            run("UPDATE jobs SET spec = ? WHERE id = ?", (marked, id))
+            (first_seq,) = run("SELECT seq FROM jobs WHERE id = ?", (id,)).fetchone()
+            job_notes.change(run, first_seq, untrusted_component=mark)
         for component_id in first["component"]["ids"].values():
             for (seq,) in run(_EARLIER_COPIES, (component_id, token)).fetchall():
                 mark_attempt(run, seq, node, "components")
@@ -83,17 +83,18 @@ def confines_untrusted_code(run: RunStatement) -> bool:
     return bool(rules.get("enabled") and rules.get("untrusted_code"))
 
 
-def mark_attempt(run: RunStatement, seq: int, node: str, cause: Literal["", "components"]) -> bytes:
-    """Marks the newest attempt of a job, and returns its new spec."""
-    spec, attempt = run("SELECT spec, attempt FROM jobs WHERE seq = ?", (seq,)).fetchone()
-    mark = specs.parsed(spec).get(ATTEMPTS) or UntrustedAttempts(first=attempt, last=0, node="", seen=0, cause="")
+def mark_attempt(run: RunStatement, seq: int, node: str, cause: Literal["", "components"]) -> UntrustedAttempts:
+    """Marks the newest attempt of a job, and returns the job's new mark."""
+    (attempt,) = run("SELECT attempt FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    earlier = job_notes.of(run, seq).get("untrusted_attempts")
+    mark = earlier or UntrustedAttempts(first=attempt, last=0, node="", seen=0, cause="")
     mark |= {"last": attempt, "seen": attempt, "node": mark["node"] or node, "cause": mark["cause"] or cause}
-    run("UPDATE jobs SET spec = ? WHERE seq = ?", (marked := specs.changed(spec, {ATTEMPTS: mark}), seq))
-    return marked
+    job_notes.change(run, seq, untrusted_attempts=mark)
+    return mark
 
 
 def _noted(run: RunStatement, job: Claimed, untrusted: Sequence[str], nodes: int) -> Claimed:
-    before = _up_to(run, job.seq, job.spec, job.attempt - 1)
+    before = _up_to(run, job.seq, job.attempt - 1)
     has_input = ANY in job.spec and INPUT in specs.parsed(job.spec)
     if not (before or untrusted or has_input):
         return job
@@ -105,9 +106,8 @@ def _noted(run: RunStatement, job: Claimed, untrusted: Sequence[str], nodes: int
         mark |= {"cause": "gang", "node": untrusted[0]}
     if mark["cause"] or untrusted or has_input:
         mark["last"] = job.attempt
-    spec = specs.changed(job.spec, {ATTEMPTS: mark})
-    run("UPDATE jobs SET spec = ? WHERE seq = ?", (spec, job.seq))
-    return job._replace(spec=spec)
+    job_notes.change(run, job.seq, untrusted_attempts=mark)
+    return job._replace(untrusted=mark)
 
 
 def _restores(job: Claimed, mark: UntrustedAttempts) -> bool:
@@ -117,9 +117,9 @@ def _restores(job: Claimed, mark: UntrustedAttempts) -> bool:
     return any(mark["first"] <= snapshot.attempt <= mark["last"] for snapshot in job.snapshots)
 
 
-def _up_to(run: RunStatement, seq: int, spec: bytes, attempt: int) -> UntrustedAttempts | None:
+def _up_to(run: RunStatement, seq: int, attempt: int) -> UntrustedAttempts | None:
     """The job's mark. Attempts that were claimed without `Claim.origins` count as descendants of untrusted ones."""
-    if ANY in spec and (mark := specs.parsed(spec).get(ATTEMPTS)):
+    if mark := job_notes.of(run, seq).get("untrusted_attempts"):
         return mark if mark["seen"] >= attempt else mark | {"last": attempt}
     for first, node in run(_FIRST_UNTRUSTED, (seq, attempt, UNTRUSTED_NODE)).fetchall() if attempt else ():
         return UntrustedAttempts(first=first, last=attempt, node=node, seen=attempt, cause="")
@@ -128,7 +128,7 @@ def _up_to(run: RunStatement, seq: int, spec: bytes, attempt: int) -> UntrustedA
 
 def left_untrusted_files(run: RunStatement, id: str) -> bool:
     """For a finished job. One that did not complete may pass on the files of any attempt."""
-    for seq, spec, attempt, state in run("SELECT seq, spec, attempt, state FROM jobs WHERE id = ?", (id,)).fetchall():
-        if mark := _up_to(run, seq, spec, attempt):
+    for seq, attempt, state in run("SELECT seq, attempt, state FROM jobs WHERE id = ?", (id,)).fetchall():
+        if mark := _up_to(run, seq, attempt):
             return bool(state != "completed" or mark["last"] == attempt)
     return False

@@ -25,7 +25,7 @@ KEPT_MINUTES = 1_500
 _OF_JOBS = (
     "jobs", "history", "deps", "members", "snapshots", "metrics", "kept_jobs", "deleted_files", "rungs", "warnings",
     "watched", "attempt_snapshots", "resume_checks", "attempt_notes", "long_history", "image_pins", "tracked_jobs",
-    "url_pins", "job_descent", "published_paths", *ROLES_OF_JOB_TABLES,
+    "url_pins", "job_descent", "job_notes", "published_paths", *ROLES_OF_JOB_TABLES,
 )  # fmt: skip
 
 

@@ -37,6 +37,7 @@ from coordination.causes import BY_HAND, HOST_LOST, HUNG, RELEASED, RETRY, SERVI
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.arrays import ArrayTable
+from coordination.queue.tables import job_notes
 
 MAX_BACKOFF_MS = 600_000
 HEALTHY_MS = 60_000  # an attempt that ran this long resets the backoff
@@ -157,26 +158,23 @@ def fields_of_repetitions(repeated_for: Iterable[str]) -> dict[str, bool]:
     return {name: value for cause in repeated_for for name, value in _REPETITION_BY_CAUSE[cause].fields.items()}
 
 
-# -- notes in a job's spec, for later decisions of the leader ----------------------------------------------------------
+# -- notes about a job, for later decisions of the leader --------------------------------------------------------------
 
 
 def note_uncounted(run: Callable[..., Any], seq: int, attempt: int, *, is_back: bool = False) -> None:
     """Notes that an attempt has renewed the job's attempts. `is_back` removes the note, because the attempt's worker
     has returned and the attempt continues after all."""
-    (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
-    noted = specs.parsed(spec).get("uncounted", [])
+    noted = job_notes.of(run, seq).get("uncounted", [])
     attempts = [number for number in noted if number != attempt] + ([] if is_back else [attempt])
     if attempts != noted:
-        changes = {"uncounted": attempts[-MAX_UNCOUNTED:] or None}
-        run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
+        job_notes.change(run, seq, uncounted=attempts[-MAX_UNCOUNTED:] or None)
 
 
 def note_checkpoint(run: Callable[..., Any], seq: int, item: c.Began, ran_ms: int) -> None:
     """Notes when an attempt has changed its ``checkpoint.json``. Call this before the checkpoint is stored."""
-    spec, stored = run("SELECT spec, checkpoint FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    (stored,) = run("SELECT checkpoint FROM jobs WHERE seq = ?", (seq,)).fetchone()
     if stored != item.checkpoint:
-        note = {"attempt": item.attempt, "after_ms": max(ran_ms, 1)}
-        run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, {"checkpointed": note}), seq))
+        job_notes.change(run, seq, checkpointed=job_notes.Checkpointed(attempt=item.attempt, after_ms=max(ran_ms, 1)))
 
 
 # -- services ----------------------------------------------------------------------------------------------------------

@@ -1,15 +1,18 @@
-"""The type of a stored spec, which is the JSON in `NewJob.spec`, and functions that read and change one. Pure."""
+"""The type of a stored spec, which is the JSON in `NewJob.spec`, and functions that read and change one. Pure.
+
+A spec says what to run. The queue changes one only to fill in what was left open, such as the versions of its inputs.
+What has happened to a job is in `tables.job_notes`.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, Literal, NotRequired, cast
+from typing import Any, Final, cast
 
 import msgpack
 from typing_extensions import TypedDict
 
-from coordination.job_warnings import JobWarning
 from coordination.jobs.records import ArrayPlace, GridFields, Input, ReceivedSource
 from coordination.jobs.series import SeriesMark
 from coordination.jobs.stored import SpecFields
@@ -22,53 +25,9 @@ _AWAITS = b'"awaits":['  # searching for it saves parsing the specs of other job
 _LAST = "depends_on_list"  # `Dependencies.forget` reads only the end of a spec
 
 
-class Resumed(TypedDict):
-    attempt: int
-    arguments: list[str]
-    warnings: str
-    details: NotRequired[list[JobWarning]]
-
-
-class Checkpointed(TypedDict):
-    attempt: int
-    after_ms: int  # of run time
-
-
-class PassedOver(TypedDict):
-    """The last snapshot of `attempt` does not rank first."""
-
-    attempt: int
-    doubt: str
-    to_upload: bool  # no other snapshot does either
-
-
-class Fallback(TypedDict):
-    """`attempt` failed before it saved, so the next one got another snapshot, or none."""
-
-    attempt: int
-    switched_after: int  # the same attempt, or the later one with which the fallback has failed too
-    to_upload: bool
-
-
 class Publisher(TypedDict):
     user: str
     only_own: bool
-
-
-class UntrustedAttempts(TypedDict):
-    """The files of the attempts from `first` to `last` may come from an untrusted node (`origins`)."""
-
-    first: int
-    last: int
-    node: str  # one such node; empty if only an input has come from one
-    seen: int  # the attempt that `cause` is about
-    # It restores such files, or only some nodes of its gang or of its job's components are trusted.
-    cause: Literal["", "files", "gang", "components"]
-
-
-class UntrustedComponent(TypedDict):
-    node: str  # as above
-    confined_at: int  # attempts that were claimed before this entry must restart, to be confined
 
 
 _Sources = TypedDict("_Sources", {"from": dict[str, ReceivedSource]}, total=False)
@@ -87,30 +46,17 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     depends_on_list: int  # see `dependencies`
     awaits: list[str]  # see `gates`
     publisher: Publisher
-    published: int
     series: SeriesMark
-    was_stale: bool
     kept: Kept
     recurring: bool  # see `coordination.jobs.spelling`
-    resumed: Resumed  # see `tables.resume_checks`
     template: dict[str, list[str]]  # this and the next two: see `coordination.jobs.provenance`
     indirect: bool
     definition_version: int
-    started_under: int  # the definition in force when its inputs were last chosen, if that is another
     stands_in_for: str  # see `versions.serving`
-    spoiled_by: str  # likewise
     image_batch: str  # see `tables.image_pins`
     given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; if absent, all of them
-    uncounted: list[int]  # this and `checkpointed`: see `retry`
-    checkpointed: Checkpointed
-    passed_over: PassedOver  # this and `fallback`: see `tables.snapshots`
-    fallback: Fallback
-    restarted_at: int  # this and `waited_until`: see `components`
-    waited_until: int
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`
-    untrusted_attempts: UntrustedAttempts
-    untrusted_component: UntrustedComponent
     untrusted_input: str  # the path of an input or a source that may come from an untrusted node
     untrusted_author: str  # the member whose job an admin has rerun
 

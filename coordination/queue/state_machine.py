@@ -250,7 +250,7 @@ class QueueState:
         self._components = Components(self._run, self._arrays, self._deps)
         self.parts = Parts(self._run)
         self._files = FileTable(self._run)
-        self._names = Names(self._run, self._files)
+        self._names = Names(self._run, self._files, self._arrays)
         self._streaks = Streaks(self._run)
         self._tracking = Tracking(self._run, self._streaks)
         self._recording = Recording(self._run, self._tracking.unfinished.__contains__, self._schedule_of, self._names)
@@ -1005,7 +1005,7 @@ class QueueState:
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
-            repeated_for, map(windows.get, jobs.seq), may_run, errors,
+            repeated_for, map(windows.get, jobs.seq), may_run, errors, repeat(None),
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
         if command.origins:

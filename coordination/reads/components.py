@@ -7,12 +7,14 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.states import FINISHED, IN_PROGRESS
+from coordination.migrations.notes_in_specs import NOTES_OF_J
 from coordination.queue import specs
 from coordination.queue.components import spec_of
+from coordination.queue.tables import job_notes
 from coordination.queue.tables.snapshots import FOLLOWED, SET_ASIDE
 
 _LANE = "(SELECT requires FROM shapes s WHERE s.shape = j.shape)"
-_WAITED_UNTIL = "max(token, coalesce(CAST(spec AS TEXT) ->> '$.waited_until', 0))"
+_WAITED_UNTIL = f"max(token, coalesce({NOTES_OF_J} ->> '$.waited_until', 0))"
 _COLUMNS = f"id, seq, state, attempt, token, worker, priority, blockers, {_LANE}, {_WAITED_UNTIL}"
 _JOB = f"SELECT spec, {_COLUMNS} FROM jobs j WHERE id = ?"  # noqa: S608 - constants
 _ARRAY = "SELECT seq, size, template, finished_ms IS NOT NULL, iif(closed, 0, size - made) FROM arrays WHERE id = ?"
@@ -124,7 +126,7 @@ def component_job(run: Callable[..., Any], id: str) -> ComponentJob | None:
     if (field := spec.get("component")) is None or field["job"] != id:
         return None
     found = (_component(run, id) for id in field["ids"].values())
-    return ComponentJob(id, {component.name: component for component in found if component}, _confined_at(spec))
+    return ComponentJob(id, {component.name: component for component in found if component}, _confined_at(run, id))
 
 
 def followed(run: Callable[..., Any], id: str, path: str) -> FollowedComponent | None:
@@ -143,12 +145,13 @@ def _follower(run: Callable[..., Any], id: str) -> ComponentField | None:
     row = run("SELECT spec, token FROM jobs WHERE id = ?", (id,)).fetchone()
     if row is None or (field := specs.parsed(row[0]).get("component")) is None:
         return None
-    first = specs.parsed(spec_of(run, field["job"]))
-    return field if first and row[1] >= _confined_at(first) else None
+    is_deleted = not specs.parsed(spec_of(run, field["job"]))
+    return None if is_deleted or row[1] < _confined_at(run, field["job"]) else field
 
 
-def _confined_at(first: specs.StoredSpec) -> int:
-    return first["untrusted_component"]["confined_at"] if "untrusted_component" in first else 0
+def _confined_at(run: Callable[..., Any], first: str) -> int:
+    mark = job_notes.of_id(run, first).get("untrusted_component")
+    return mark["confined_at"] if mark else 0
 
 
 def _component(run: Callable[..., Any], id: str) -> Component | None:
@@ -166,5 +169,5 @@ def _component(run: Callable[..., Any], id: str) -> Component | None:
         return None
     field = spec["component"]
     copies = [ComponentCopy(*row[1:]) for row in rows]
-    restarted_at = spec.get("restarted_at", 0)
+    restarted_at = job_notes.of(run, copies[0].seq).get("restarted_at", 0) if copies and size == 1 else 0
     return Component(field["name"], id, seq, field, size, copies, bool(is_finished), restarted_at, to_come)

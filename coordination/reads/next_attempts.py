@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from coordination.queue.claimed import Claimed
+from coordination.queue.tables import job_notes
 from coordination.queue.tables.snapshots import SnapshotTable
 
 _JOB = (
@@ -23,7 +24,8 @@ def next_attempts(run: Callable[..., Any], job_ids: Iterable[str] | None) -> lis
     for job_id in [id for (id,) in run(_QUEUED, ()).fetchall()] if job_ids is None else job_ids:
         for seq, id, kind, attempt, spec, requires, has_checkpoint in run(_JOB, (job_id,)).fetchall():
             snapshots = SnapshotTable(run).to_restore(seq, has_checkpoint=has_checkpoint)[:1]
-            found.append(Claimed(id, kind, attempt + 1, 0, 0, None, spec, requires, None, seq, 0, 0, (), snapshots))
+            job = Claimed(id, kind, attempt + 1, 0, 0, None, spec, requires, None, seq, 0, 0, (), snapshots)
+            found.append(job._replace(untrusted=job_notes.of(run, seq).get("untrusted_attempts")))
     return found
 
 

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from coordination.job_warnings import OLDER_SNAPSHOT, SAVE_INTERRUPTED, JobWarning
 from coordination.jobs.records import JobRecord
-from coordination.queue.specs import Fallback, PassedOver, StoredSpec
+from coordination.queue.tables.job_notes import Fallback, JobNotes, PassedOver
 
 
-def warnings(record: JobRecord, spec: StoredSpec) -> list[JobWarning]:
+def warnings(record: JobRecord, notes: JobNotes) -> list[JobWarning]:
     found = []
-    passed_over, fallback = spec.get("passed_over"), spec.get("fallback")
+    passed_over, fallback = notes.get("passed_over"), notes.get("fallback")
     if passed_over is not None and passed_over["attempt"] < record["attempt"]:
         is_replaced = fallback is not None and passed_over["attempt"] == fallback["attempt"]
         if not is_replaced:

@@ -51,7 +51,7 @@ from coordination.queue.arrays import STATES, standing
 from coordination.queue.database import CACHED_STATEMENTS, statements
 from coordination.queue.dependencies import LIST
 from coordination.queue.specs import StoredSpec, job_of_template, parsed
-from coordination.queue.tables import attempt_notes
+from coordination.queue.tables import attempt_notes, job_notes
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
@@ -337,6 +337,7 @@ class QueueReader:
         (backoff, timeout, blockers, ready, created, claimed, started, finished, worker, gpus, *rest) = rest
         (unique_key, reason, error, exit_code, token, spec, result, no_retry, asked, checkpoint) = rest
         carried = _shown_spec(spec)
+        notes = job_notes.of(self._execute, seq)
         required = shown_requires(asked or requires)
         hints = shown_hints(requires)
         record: JobRecord = {
@@ -389,7 +390,7 @@ class QueueReader:
             record["recurring"] = True
         if error:
             self._explain_error(record, error)
-        if (note := carried.get("resumed")) is not None and note["attempt"] == attempt:
+        if (note := notes.get("resumed")) is not None and note["attempt"] == attempt:
             record["resumed_with"] = note["arguments"]
             noted = resume_check_table.noted_warnings(note)
             if state in ("claimed", "running"):  # the error of an earlier attempt may have the same messages
@@ -399,13 +400,13 @@ class QueueReader:
                 noted = [warning for warning in noted if warning["message"] not in (error or "")]
             add_warnings(record, noted)
         if attempt > 1:
-            add_warnings(record, older_snapshots.warnings(record, carried))
-        if "uncounted" in carried:
-            record["uncounted_attempts"] = carried["uncounted"]
+            add_warnings(record, older_snapshots.warnings(record, notes))
+        if "uncounted" in notes:
+            record["uncounted_attempts"] = notes["uncounted"]
         if "definition_version" in carried:
             record["definition_version"] = carried["definition_version"]
-        if "published" in carried:
-            record["published"] = carried["published"]
+        if "published" in notes:
+            record["published"] = notes["published"]
         if "depends_on_list" in carried:
             self._add_list(record, carried["depends_on_list"])
         return record

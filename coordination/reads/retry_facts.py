@@ -35,7 +35,8 @@ from coordination.queue import traits
 from coordination.queue.retry import REPETITIONS
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec, parsed
-from coordination.queue.tables import resume_checks, snapshot_ranking, snapshots
+from coordination.queue.tables import job_notes, resume_checks, snapshot_ranking, snapshots
+from coordination.queue.tables.job_notes import JobNotes
 from coordination.reads.error_groups import last_line
 
 
@@ -136,13 +137,14 @@ def _standing(run: RunStatement, id: str) -> JobStanding | None:
         return None
     seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, started_ms, requires = row
     spec = parsed(raw_spec)
+    notes = job_notes.of(run, seq)
     check = resume_checks.of_attempt(run, id, attempt) if attempt > 1 else None
     kept = snapshots.recorded(run, seq)
     ranking = [snapshot.ranked for snapshot in kept]
     own_snapshots = [snapshot for snapshot in kept if snapshot.attempt == attempt and not snapshot.ranked.set_aside]
     history = run(_HISTORY, (seq,)).fetchall() if attempt > 1 else []
-    retries, uncounted = _retries(history, spec.get("uncounted", []))
-    has_reported = spec.get("checkpointed", {}).get("attempt") == attempt
+    retries, uncounted = _retries(history, notes.get("uncounted", []))
+    has_reported = notes.get("checkpointed", {}).get("attempt") == attempt
     own = [member for snapshot in kept if snapshot.attempt == attempt for member in snapshot.members.values()]
     earlier = [member for snapshot in kept if snapshot.attempt < attempt for member in snapshot.members.values()]
     restorable = [member for snapshot in own_snapshots for member in snapshot.members.values()]
@@ -157,13 +159,13 @@ def _standing(run: RunStatement, id: str) -> JobStanding | None:
         retries,
         uncounted,
         started_over=check is not None and resume_checks.has_failed(check),
-        saved=_saved_work(own_snapshots, attempt, spec),
+        saved=_saved_work(own_snapshots, attempt, notes),
         was_restored=any(map(_has_changed, earlier)) or any(member.was_restored for member in (*own, *earlier)),
         has_changed=has_reported or any(map(_has_changed, own)),
         has_advanced=has_reported or any(member.has_advanced for member in restorable),
         started_ms=(started_ms or 0) if state == "running" else 0,
         previous_cause=_previous_cause(reason for *_, reason in history),
-        can_fall_back=_has_alternative(kept, attempt) and not _has_used_fallback(run, seq, spec, kept[0]),
+        can_fall_back=_has_alternative(kept, attempt) and not _has_used_fallback(run, seq, notes, kept[0]),
         is_fallback=snapshot_ranking.is_falling_back(ranking),
     )
 
@@ -223,18 +225,18 @@ def _has_alternative(kept: list[snapshots.Recorded], attempt: int) -> bool:
     return was_restored and snapshot_ranking.switched(ranking) is not None
 
 
-def _has_used_fallback(run: RunStatement, seq: int, spec: StoredSpec, first: snapshots.Recorded) -> bool:
+def _has_used_fallback(run: RunStatement, seq: int, notes: JobNotes, first: snapshots.Recorded) -> bool:
     """With a bug in the program, the fallback repeats a save and leads to the same failure. A job therefore gets
     another fallback only after a later attempt has saved too, or after a manual retry."""
-    if (note := spec.get("fallback")) is None:
+    if (note := notes.get("fallback")) is None:
         return False
     saved_by, _ = first.ranked.save
     return saved_by <= note["attempt"] + 1 and not run(_RETRIED_SINCE, (seq, note["attempt"], BY_HAND)).fetchall()
 
 
-def _saved_work(own_snapshots: list[snapshots.Recorded], attempt: int, spec: StoredSpec) -> SavedWork | None:
+def _saved_work(own_snapshots: list[snapshots.Recorded], attempt: int, notes: JobNotes) -> SavedWork | None:
     found = []
-    if (note := spec.get("checkpointed")) is not None and note["attempt"] == attempt:
+    if (note := notes.get("checkpointed")) is not None and note["attempt"] == attempt:
         found.append(SavedWork(note["after_ms"]))
     for newest in own_snapshots[:1]:
         saving = [member for member in newest.members.values() if member.saved_after_ms]

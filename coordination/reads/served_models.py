@@ -11,6 +11,7 @@ from coordination.jobs.values.output_paths import is_on_host
 from coordination.queue import specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
+from coordination.queue.tables import job_notes
 from coordination.queue.tables.files import FileTable
 from coordination.queue.versions import choosing, descent, making, serving
 
@@ -80,7 +81,7 @@ def instances(run: RunStatement) -> list[ServiceInstance]:
         has_state = has_state or bool(run(_HAS_SAVED, (seq,)).fetchall())
         fixed = serving.fixed_inputs(spec)
         newer = ", ".join(filter(None, (_newer(run, id, given) for given in fixed))) or _missed(run, seq, spec)
-        withdrawn = spec.get(serving.SPOILED_BY) or making.first_dropped(run, fixed)
+        withdrawn = job_notes.of(run, seq).get("spoiled_by") or making.first_dropped(run, fixed)
         found.append(
             ServiceInstance._make([*columns, spec, has_state, newer, withdrawn, serving.awaited_name(run, spec)])
         )

@@ -26,6 +26,7 @@ from coordination.jobs.records import Input
 from coordination.jobs.requirements import Requires
 from coordination.jobs.values import choices, components, kept_paths, sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
+from coordination.migrations.notes_in_specs import without_notes
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import changed, job_of_template, parsed
 from coordination.queue.tables import deleted_files
@@ -74,7 +75,8 @@ class StoredJobs:
         if (row := self._run(_JOB, (id,)).fetchone()) is None:
             return None
         seq, *columns, no_retry = row
-        job = NewJob(*columns)._replace(depends_on=(), no_retry=no_retry or "")
+        job = NewJob(*columns)
+        job = job._replace(depends_on=(), no_retry=no_retry or "", spec=without_notes(job.spec))
         return SpecInQueue(job, None, self._deleted(seq, job))
 
     def spec_of(self, id: str) -> bytes | None:

@@ -103,7 +103,7 @@ def needs_of_code(job: Claimed, trust: Trust) -> frozenset[str]:
 
 def _untrusted_origin(job: Claimed) -> ConfinementCause | None:
     """An attempt that the queue has not examined, such as a future one, is assumed to restore its job's files."""
-    if origins.ANY not in job.spec:
+    if job.untrusted is None and origins.ANY not in job.spec:
         return None
     spec = specs.parsed(job.spec)
     spelling = spelling_of(spec)
@@ -114,7 +114,7 @@ def _untrusted_origin(job: Claimed) -> ConfinementCause | None:
     if path := spec.get(origins.INPUT):
         remedy = f"to avoid that, submit the jobs that produce it with {option}"
         return ConfinementCause(f"its input {path!r} derives from an untrusted node", remedy)
-    if (mark := spec.get(origins.ATTEMPTS)) and (cause := mark["cause"] if mark["seen"] == job.attempt else "files"):
+    if (mark := job.untrusted) and (cause := mark["cause"] if mark["seen"] == job.attempt else "files"):
         if cause == "components":
             origin = f"the untrusted node {mark['node']}" if mark["node"] else "an input from an untrusted node"
             return ConfinementCause(

@@ -322,7 +322,7 @@ def with_rerun_keys(jobs: Sequence[c.NewJob], positions: Iterable[int], reader: 
 def _identity(job: c.NewJob) -> str:
     """A key that is the same before and after the job has run. It differs from the step's own key, which has the
     publishers of inputs in place of their content."""
-    spec: dict[str, Any] = json.loads(job.spec) | {"cache": True, "published": None}
+    spec: dict[str, Any] = json.loads(job.spec) | {"cache": True}
     spec["from"] = {
         path: [source.get(name) for name in Source.model_fields] for path, source in spec.get("from", {}).items()
     }

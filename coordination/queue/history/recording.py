@@ -25,7 +25,7 @@ from coordination.queue.history import incidents, intervals, moments, numbers, s
 from coordination.queue.history.subjects import Subject, Subjects
 from coordination.queue.history.totals import Totals
 from coordination.queue.specs import StoredSpec
-from coordination.queue.tables import definition
+from coordination.queue.tables import definition, job_notes
 from coordination.queue.tables.access import AccessReads
 from coordination.queue.versions.choosing import shortened
 from coordination.queue.versions.names import Names
@@ -188,7 +188,7 @@ class Recording:
         if self.is_on:
             spec = specs.parsed(self._run("SELECT spec FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0][0])
             found = numbers.of_job(item.result, item.metrics, _thresholds(spec))
-            fields = {"version": spec["published"], "job": item.id, "kind": job.kind}
+            fields = {"version": job_notes.of(self._run, job.seq)["published"], "job": item.id, "kind": job.kind}
             self._add_publication(str(spec["publish"]), fields, found, now_ms, is_recurring=place_of(spec) is not None)
 
     def published_path(self, job: Job, id: str, version: int, now_ms: int) -> None:

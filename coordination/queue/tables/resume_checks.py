@@ -3,7 +3,7 @@
 The reports about one attempt are merged, so their order and their repetition change nothing. The rows hold facts, which
 `coordination.reads.resume_warnings` puts into words.
 
-How the newest attempt of a job with `resume_with` was started is noted in the job's spec instead.
+How the newest attempt of a job with `resume_with` was started is in `job_notes` instead.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Any
 
 from coordination.job_warnings import JobWarning
 from coordination.migrations import warnings as stored_warnings
-from coordination.queue import specs
 from coordination.queue.commands import NoteResume, ResumeCheck
 from coordination.queue.rows import RunStatement
+from coordination.queue.tables import job_notes
 
 MOST_ATTEMPTS = 20  # with a warning, per job: a service may restart without end
 _FAILED = "(steps <> '' OR (saved <> '' AND NOT has_read))"
@@ -78,13 +78,13 @@ def _checks(rows: Iterable[Any]) -> list[ResumeCheck]:
 
 
 def add_note(run: RunStatement, command: NoteResume) -> None:
-    row = run("SELECT seq, spec FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
+    row = run("SELECT seq FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
     if row is not None:
         note = {"attempt": command.attempt, "arguments": command.arguments, "warnings": command.warnings}
         if command.details is not None:
             note["details"] = command.details
-        run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(row[1], {"resumed": note}), row[0]))
+        job_notes.change(run, row[0], resumed=note)
 
 
-def noted_warnings(note: specs.Resumed) -> list[JobWarning]:
+def noted_warnings(note: job_notes.Resumed) -> list[JobWarning]:
     return note["details"] if "details" in note else stored_warnings.of_result(note["warnings"], completed=True)

@@ -29,10 +29,10 @@ from typing import Any, NamedTuple, Self
 
 from coordination.jobs.records import DroppedSnapshot, FileTree, JobSnapshot
 from coordination.queue import commands as c
-from coordination.queue import specs
 from coordination.queue.rows import RunStatement
-from coordination.queue.tables import snapshot_ranking
+from coordination.queue.tables import job_notes, snapshot_ranking
 from coordination.queue.tables.files import MAX_SAVED_NAME, Outputs
+from coordination.queue.tables.job_notes import Fallback, PassedOver
 from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
 
 # How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
@@ -281,10 +281,10 @@ def record_snapshot(run: RunStatement, seq: int, item: c.JobSnapshot, command: c
     """Records a snapshot, unless it is a repetition. Returns the trees of the snapshots that it displaces."""
     members = {rank: Snapshot.unpacked(body) for rank, body in enumerate(item.members) if body is not None}
     new = Recorded(item.attempt, item.taken_ms, members)
-    before, spec = recorded(run, seq), _spec(run, seq)
+    before, notes = recorded(run, seq), job_notes.of(run, seq)
     if not members or _is_repeated(new, before):
         return set()
-    if "fallback" in spec and spec["fallback"]["switched_after"] == new.attempt and not new.adds_work:
+    if "fallback" in notes and notes["fallback"]["switched_after"] == new.attempt and not new.adds_work:
         return set()  # the other members of a gang exit after its failure, and still have the files that caused it
     new = new._replace(n=SnapshotTable(run).insert(seq, item))
     ranking = [snapshot.ranked for snapshot in before]
@@ -299,11 +299,11 @@ def record_snapshot(run: RunStatement, seq: int, item: c.JobSnapshot, command: c
     if first is not None and first.n == new.n:
         note_last_of_attempt(run, seq, new.attempt, new.at_ms, new.as_json())
         run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
-        if "passed_over" in spec and spec["passed_over"]["attempt"] == new.attempt:
-            _note_in_spec(run, seq, passed_over=None)
+        if "passed_over" in notes and notes["passed_over"]["attempt"] == new.attempt:
+            job_notes.change(run, seq, passed_over=None)
     elif new.resumes or new.was_stopped:
-        _note_in_spec(
-            run, seq, passed_over=specs.PassedOver(attempt=new.attempt, doubt=new.doubt, to_upload=first is None)
+        job_notes.change(
+            run, seq, passed_over=PassedOver(attempt=new.attempt, doubt=new.doubt, to_upload=first is None)
         )
     return displaced | trim_attempts(run, seq)
 
@@ -316,9 +316,9 @@ def switch_for_retry(run: RunStatement, seq: int, attempt: int) -> None:
     _store_ranking(run, seq, ranking)
     if snapshot_ranking.is_falling_back(ranking):
         to_upload = snapshot_ranking.first_of(ranking) is None
-        _note_in_spec(run, seq, fallback=specs.Fallback(attempt=attempt, switched_after=attempt, to_upload=to_upload))
-    elif note := _spec(run, seq).get("fallback"):
-        _note_in_spec(run, seq, fallback=note | {"switched_after": attempt})
+        job_notes.change(run, seq, fallback=Fallback(attempt=attempt, switched_after=attempt, to_upload=to_upload))
+    elif note := job_notes.of(run, seq).get("fallback"):
+        job_notes.change(run, seq, fallback=note | {"switched_after": attempt})
 
 
 def _also_kept(before: Sequence[Recorded], ranking: Sequence[Ranked], roots: Sequence[str]) -> list[Ranked]:
@@ -364,15 +364,6 @@ def _store_ranking(run: RunStatement, seq: int, ranking: Sequence[Ranked]) -> se
             run("UPDATE snapshot_trees SET n = ? WHERE seq = ? AND n = ?", (n, seq, ranked.n))
         below = n
     return dropped
-
-
-def _spec(run: RunStatement, seq: int) -> specs.StoredSpec:
-    return specs.parsed(run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()[0])
-
-
-def _note_in_spec(run: RunStatement, seq: int, **changes: object) -> None:
-    (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
-    run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
 
 
 class SnapshotTable:

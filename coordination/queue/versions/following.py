@@ -13,6 +13,7 @@ from coordination.jobs.records import Input
 from coordination.jobs.values import choices
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
+from coordination.queue.tables import job_notes
 from coordination.queue.versions import choosing, descent, making
 
 
@@ -34,14 +35,16 @@ def move(run: RunStatement, seq: int, path: str, now_ms: int) -> bool:
     spec = specs.parsed(stored)
     earlier = followed_inputs(spec)[path]
     chosen = choosing.choose(run, seq, choosing.unchosen(earlier), now_ms, 0)
-    is_marked = origins.ATTEMPTS in spec and spec[origins.ATTEMPTS]["last"] == attempt
+    mark = job_notes.of(run, seq).get("untrusted_attempts")
+    is_marked = mark is not None and mark["last"] == attempt
     needs_mark = chosen.is_untrusted and not is_marked
     if needs_mark and origins.confines_untrusted_code(run):
         return False
     spec["inputs"] |= {path: chosen.input}
-    changes: dict[str, Any] = {"inputs": spec["inputs"], "started_under": making.later_definition(run, spec)}
+    changes: dict[str, Any] = {"inputs": spec["inputs"]}
     changes |= {origins.INPUT: path} if needs_mark else {}
     run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
+    job_notes.change(run, seq, started_under=making.later_definition(run, spec))
     if needs_mark:
         origins.mark_attempt(run, seq, "", "")
     run("DELETE FROM readings WHERE seq = ? AND name = ? AND held_root = ''", (seq, earlier["name"]))

@@ -49,7 +49,7 @@ from coordination.jobs import error_text
 from coordination.jobs.instances import OUTDATED
 from coordination.jobs.provenance import DEFINITION_VERSION
 from coordination.jobs.records import Input
-from coordination.jobs.series import MARK, WAS_STALE, place_of
+from coordination.jobs.series import MARK, place_of
 from coordination.jobs.spelling import RECURRING
 from coordination.jobs.states import IN_PROGRESS, JobState
 from coordination.jobs.training_loops import name_of
@@ -58,9 +58,10 @@ from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
-from coordination.queue.tables import file_times, lineage, verdicts
+from coordination.queue.tables import file_times, job_notes, lineage, verdicts
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import MAX_VERSIONS, FileTable, Outputs, PutAnswer, Version
+from coordination.queue.tables.job_notes import JobNotes
 from coordination.queue.versions import descent, keeping, series
 
 _STORED_JOB = "SELECT seq, kind, spec FROM jobs WHERE id = ? AND state = 'completed'"
@@ -137,7 +138,7 @@ def make_version(run: RunStatement, files: FileTable, offer: Offer, now_ms: int)
         lineage.add(run, name, version, maker.id)
         ancestors = json.dumps(descent.of_job(run, maker.seq).highest)
         same_as = run(_SAME_AS, (name, newest.version)).fetchall()[0][0] if tree.root == newest.root else version
-        facts = (name, version, ancestors, same_as, definition_of(maker.spec))
+        facts = (name, version, ancestors, same_as, definition_of(maker.spec, job_notes.of(run, maker.seq)))
         run("INSERT OR REPLACE INTO version_facts VALUES (?,?,?,?,?)", facts)
     return {"name": name, "version": version, "created": True}
 
@@ -188,7 +189,7 @@ def _replaces_old_version(run: RunStatement, offer: Offer) -> bool:
 
 
 def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, now_ms: int) -> c.AttemptDone:
-    """Publishes the outputs of a successful attempt, and notes the version in its job's spec. Returns the result to
+    """Publishes the outputs of a successful attempt, and adds the version to its job's notes. Returns the result to
     record: `item`, perhaps with a warning, or a failure without a retry."""
     spec, kind = run("SELECT spec, kind FROM jobs WHERE seq = ?", (seq,)).fetchone()
     job = specs.parsed(spec)
@@ -200,7 +201,7 @@ def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, 
         tree=partial(whole_outputs, left, are_optional=gate == publish_if.HAS_OUTPUTS),
         times=Outputs.times_in(left.outputs or b"{}"),
         kind=newest.kind,
-        tags=tags_of(job, item.id, item.attempt),
+        tags=tags_of(job_notes.of(run, seq), item.id, item.attempt),
         copies=newest.copies,
         maker=Maker(item.id, seq, kind, job, gate, item.result, item.metrics),
         **job["publisher"],
@@ -212,9 +213,9 @@ def publish(run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, 
     except Withheld as withheld:
         if withheld.reason == "publish_if":
             _note_verdict(run, kind, job, item, None)
-        return as_withheld(run, seq, spec, item, name, withheld)
+        return as_withheld(run, seq, item, name, withheld)
     _note_verdict(run, kind, job, item, made)
-    note_outcome(run, seq, spec, made["version"], was_stale=False)
+    note_outcome(run, seq, made["version"], was_stale=False)
     descent.note_publication(run, seq, name, made["version"])
     if made["created"] and (caveat := stale_caveat(run, job, newest.version)):
         text = f"{name}@{made['version']} was published, although {caveat}"
@@ -261,9 +262,9 @@ def whole_outputs(item: c.AttemptDone, *, are_optional: bool) -> Outputs:
     raise Failed(problem)
 
 
-def tags_of(job: StoredSpec, id: str, attempt: int) -> tuple[str, ...]:
+def tags_of(notes: JobNotes, id: str, attempt: int) -> tuple[str, ...]:
     """The tags of a job's version: the job's id, and a mark if the attempt may have run untrusted code."""
-    mark = job.get(origins.ATTEMPTS)
+    mark = notes.get("untrusted_attempts")
     return (f"job-{id}", origins.TAG) if mark and mark["last"] == attempt else (f"job-{id}",)
 
 
@@ -272,19 +273,15 @@ def as_failed(item: c.AttemptDone, name: str, problem: Exception) -> c.AttemptDo
     return item._replace(ok=False, retryable=False, error=error, cause=causes.NOT_PUBLISHED)
 
 
-def as_withheld(
-    run: RunStatement, seq: int, spec: bytes, item: c.AttemptDone, name: str, withheld: Withheld
-) -> c.AttemptDone:
-    note_outcome(run, seq, spec, None, was_stale=withheld.reason == "stale")
+def as_withheld(run: RunStatement, seq: int, item: c.AttemptDone, name: str, withheld: Withheld) -> c.AttemptDone:
+    note_outcome(run, seq, None, was_stale=withheld.reason == "stale")
     text = f"{name} was not published, because {withheld}"
     return warned(item, job_warnings.NOT_PUBLISHED(text, name=name, reason=withheld.reason))
 
 
-def note_outcome(run: RunStatement, seq: int, spec: bytes, version: int | None, *, was_stale: bool) -> None:
-    """Notes in the job's spec which version it has published, or that it was stale. This replaces what an earlier run
-    of the job has noted."""
-    changes = {"published": version, WAS_STALE: was_stale or None}
-    run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
+def note_outcome(run: RunStatement, seq: int, version: int | None, *, was_stale: bool) -> None:
+    """Notes which version a job has published, or that it was stale. This replaces what an earlier run has noted."""
+    job_notes.change(run, seq, published=version, was_stale=was_stale or None)
 
 
 def warned(item: c.AttemptDone, warning: job_warnings.JobWarning) -> c.AttemptDone:
@@ -310,7 +307,7 @@ def _why_stale(run: RunStatement, seq: int, kind: str, job: StoredSpec, name: st
             return f"it has read {dropped}, which was dropped by hand"
         if is_behind(run, seq, own, name, newest):
             return outdated_start(name, max((given["version"] for given in own), default=0), newest.version)
-    if MARK in job and series.is_superseded(run, kind, job[MARK]):
+    if MARK in job and series.is_superseded(run, kind, job[MARK], job_notes.of(run, seq).get("uses", {})):
         return "the versions that triggered it have already been used"
     return ""
 
@@ -476,7 +473,7 @@ def _publish_save(
     if run(_IS_REPEATED_SAVE, (maker.seq, saved.path, saved.root, attempt, saved.mtime_us)).fetchall():
         return SaveOutcome()
     name, tree = str(maker.spec["publish"]), Outputs(saved.root, saved.size, saved.files)
-    newest, tags = files.newest(name), tags_of(maker.spec, maker.id, attempt)
+    newest, tags = files.newest(name), tags_of(job_notes.of(run, maker.seq), maker.id, attempt)
     offer = Offer(
         name, lambda: tree, saved.times, newest.kind, tags, newest.copies, maker=maker, **maker.spec["publisher"]
     )
@@ -517,13 +514,13 @@ def save_history(run: RunStatement, id: str) -> SaveHistory:
 # -- the definition under which a version is made ----------------------------------------------------------------------
 
 
-def definition_of(job: StoredSpec) -> int | None:
+def definition_of(job: StoredSpec, notes: JobNotes) -> int | None:
     """The version of the definition under which a recurring job got its files. It is 0 for a node's own file. A job
     that has waited through a deploy may have read what the new code made, so it does not speak for the old."""
-    return job.get("started_under", job.get(DEFINITION_VERSION, 0)) if job.get(RECURRING) else None
+    return notes.get("started_under", job.get(DEFINITION_VERSION, 0)) if job.get(RECURRING) else None
 
 
 def later_definition(run: RunStatement, job: StoredSpec) -> int | None:
-    """The value of ``started_under`` for a job that gets files now."""
+    """The note `started_under` for a job that gets files now."""
     in_force = keeping.definition_in_force(run)
     return in_force if job.get(RECURRING) and in_force != job.get(DEFINITION_VERSION, 0) else None

@@ -2,7 +2,8 @@
 
 The present rules start with the first entry that has `descent`, or that only this release writes. They then apply to
 all later entries, because a new leader may omit that flag until it has heard from every voter, and an old rule would
-ignore the holds. Earlier entries get the rules of `coordination.migrations.versions_35`.
+ignore the holds. Earlier entries get the rules of `coordination.migrations.versions_35`. The same entry moves the
+notes about jobs out of their specs (`coordination.migrations.notes_in_specs`).
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from coordination.errors import Refused
-from coordination.migrations import versions_35
+from coordination.migrations import notes_in_specs, versions_35
 from coordination.queue import commands as c
 from coordination.queue import specs
+from coordination.queue.arrays import ArrayTable
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables.files import FileTable, PutAnswer
 from coordination.queue.versions import descent, keeping, making, rolling_back
@@ -24,14 +26,15 @@ MOST_TAGS = 100  # of one version
 class Names:
     """On the state machine's connection."""
 
-    def __init__(self, run: RunStatement, files: FileTable) -> None:
-        self._run, self._files = run, files
+    def __init__(self, run: RunStatement, files: FileTable, arrays: ArrayTable) -> None:
+        self._run, self._files, self._arrays = run, files, arrays
         self.is_upgraded = bool(run("SELECT 1 FROM meta WHERE key = 'descent'").fetchall())
 
     def upgrade(self, *, if_asked: bool = True) -> None:
         if if_asked and not self.is_upgraded:
             self.is_upgraded = True
             self._run("INSERT INTO meta VALUES ('descent', 1)")
+            notes_in_specs.move(self._run, self._arrays)
             versions_35.upgrade(self._run)
 
     def note_sources(self, seq: int, spec: bytes) -> None:

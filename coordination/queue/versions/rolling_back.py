@@ -67,6 +67,7 @@ _LATER_READERS = (
 )
 _CHILDREN = "SELECT name, version FROM version_facts CROSS JOIN files USING (name, version) WHERE ancestors ->> ? = ?"
 _SPEC = "CAST(j.spec AS TEXT)"
+_NOTES = "(SELECT body FROM job_notes WHERE seq = j.seq)"
 _UNFINISHED_JOBS = (
     f"SELECT j.seq, j.id, j.grp, coalesce({_SPEC} ->> 'user', ''), coalesce({_SPEC} ->> 'recurring', 0) FROM jobs j "
     "WHERE j.state IN ('waiting', 'pending', 'claimed', 'running')"
@@ -85,7 +86,7 @@ _PASSES_OVER = (
     f"AND EXISTS (SELECT 1 FROM json_each({_SPEC}, '$.inputs') i, json_each(?) v "
     f"WHERE i.value ->> 'choice' = '{choices.NEW}' AND i.value ->> 'name' = v.value ->> 0 "
     "AND v.value ->> 1 < i.value ->> 'version' "
-    f"""AND v.value ->> 1 > {_SPEC} ->> ('$.{MARK}.uses."' || (v.value ->> 0) || '"[0]'))"""
+    f"""AND v.value ->> 1 > {_NOTES} ->> ('$.uses."' || (v.value ->> 0) || '"[0]'))"""
 )
 _NOTE_DROPPED = "INSERT OR REPLACE INTO dropped_versions (name, version, content) VALUES (?,?,?)"
 ALLOW_EMPTY = "to start it from nothing, add --allow-empty, or allow_empty=1 to the query"
@@ -94,7 +95,7 @@ _HAS_READ_NEW = (
     "SELECT 1 FROM tracked_jobs t CROSS JOIN jobs j USING (seq), json_each(CAST(j.spec AS TEXT), '$.inputs') i "
     f"WHERE t.outcome = '{series.COMPLETED}' AND t.series = :key "
     f"AND i.value ->> 'choice' = '{choices.NEW}' AND i.value ->> 'name' = :name "
-    f"""AND CAST(j.spec AS TEXT) ->> ('$.{MARK}.uses."' || :name || '"[1]') >= :used LIMIT 1"""
+    f"""AND {_NOTES} ->> ('$.uses."' || :name || '"[1]') >= :used LIMIT 1"""
 )
 
 

@@ -13,6 +13,7 @@ from coordination.jobs.records import Input
 from coordination.jobs.series import JobSeries, SeriesMark, series_of
 from coordination.jobs.values import choices
 from coordination.queue.rows import RunStatement
+from coordination.queue.tables.job_notes import JobNotes
 
 FormerNames = Mapping[str, Sequence[str]]  # by kind: the kinds whose state it has taken over
 NO_LIMIT = 1 << 62
@@ -36,13 +37,14 @@ def note_submitted(run: RunStatement, kind: str, mark: SeriesMark, now_ms: int) 
         run("UPDATE series SET populated_ms = ? WHERE key = ?", (now_ms, mark["key"]))
 
 
-def note_completed(run: RunStatement, kind: str, mark: SeriesMark, *, was_stale: bool) -> None:
+def note_completed(run: RunStatement, kind: str, mark: SeriesMark, notes: JobNotes) -> None:
     """Uses up the job's trigger."""
+    was_stale, uses = notes.get("was_stale", False), notes.get("uses", {})
     run("UPDATE series SET stale_starts = iif(?, stale_starts + 1, 0) WHERE key = ?", (was_stale, mark["key"]))
-    if was_stale or is_superseded(run, kind, mark):
+    if was_stale or is_superseded(run, kind, mark, uses):
         return
     columns = (mark["key"], series_of(kind, mark).axes, json.dumps(mark["params"]))
-    for name, (_, last) in mark.get("uses", {}).items():
+    for name, (_, last) in uses.items():
         run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?,?)", (kind, name, *columns, last))
 
 
@@ -74,7 +76,7 @@ def count_unused(run: RunStatement, name: str, used: int, most: int, last: int =
 
 
 def uses_of(run: RunStatement, kind: str, mark: SeriesMark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
-    """The value of `SeriesMark.uses` for a triggered job whose inputs are chosen now."""
+    """The note `uses` for a triggered job whose inputs are chosen now."""
     names = {*mark["after"], *(given["name"] for given in inputs.values() if given.get("choice") == choices.NEW)}
     uses = {}
     for name in sorted(names):
@@ -87,20 +89,19 @@ def uses_of(run: RunStatement, kind: str, mark: SeriesMark, inputs: Mapping[str,
     return uses
 
 
-def is_due(run: RunStatement, mark: SeriesMark, inputs: Mapping[str, Input]) -> bool:
-    """Whether the trigger of a job with `uses` is due for those versions."""
+def is_due(run: RunStatement, mark: SeriesMark, uses: Mapping[str, list[int]], inputs: Mapping[str, Input]) -> bool:
+    """Whether the trigger of a job is due for the versions that it `uses`."""
     windows = {given["name"] for given in inputs.values() if choices.is_window(given.get("choice", ""))}
-    uses = mark["uses"]
     return all(
         count_unused(run, name, uses[name][0], least, uses[name][1], in_window=name in windows) >= least
         for name, least in mark["after"].items()
     )
 
 
-def is_superseded(run: RunStatement, kind: str, mark: SeriesMark) -> bool:
+def is_superseded(run: RunStatement, kind: str, mark: SeriesMark, uses: Mapping[str, list[int]]) -> bool:
     """Whether the series has moved since this job's inputs were chosen: another job has used its trigger, as happens
     before an old job is retried, or a roll-back has rewound it."""
-    return any(last_used(run, series_of(kind, mark), name) != used for name, (used, _) in mark.get("uses", {}).items())
+    return any(last_used(run, series_of(kind, mark), name) != used for name, (used, _) in uses.items())
 
 
 def stored_former_names(run: RunStatement) -> FormerNames:

@@ -27,20 +27,16 @@ from coordination.queue import specs
 from coordination.queue.commands import NewJob, StartStandIn
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
+from coordination.queue.tables import job_notes
 from coordination.queue.versions import choosing, descent, series
 from coordination.queue.versions.choosing import late_inputs
 from coordination.queue.versions.following import followed_inputs
 
 STANDS_IN_FOR: Final = "stands_in_for"
-SPOILED_BY: Final = "spoiled_by"  # the withdrawn version from which its files descend
 WAITS_FOR = "it waits for the first version of "  # starts the reason for its state
 LONGEST_WAIT_MS = 86_400_000  # the leader ends the wait when there is a version
-_ABOUT_SAVED_FILES = ("resumed", "checkpointed", "passed_over", "fallback")
-# Keys of a spec that describe the past or the relations of one job.
-_NOT_COPIED = (
-    MARK, RECURRING, specs.AWAITS, "depends_on", "depends_on_list", "notify", "rerun_of", "started_under",
-    "uncounted", "untrusted_attempts", SPOILED_BY, *_ABOUT_SAVED_FILES,
-)  # fmt: skip
+# Keys of a spec that describe the relations of one job.
+_NOT_COPIED = (MARK, RECURRING, specs.AWAITS, "depends_on", "depends_on_list", "notify", "rerun_of")
 FROM_UNFINISHED = (
     "FROM jobs INDEXED BY jobs_unique WHERE unique_key IS NOT NULL "
     "AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
@@ -131,24 +127,17 @@ def mark_if_spoiled(run: RunStatement, seq: int, service: StoredSpec) -> None:
     if learns(service):
         ancestors = descent.of_job(run, seq)
         if cut := descent.first_cut(run, ancestors):
-            _change(run, seq, {SPOILED_BY: f"{cut.name}@{ancestors.highest[cut.name]}"})
+            job_notes.change(run, seq, spoiled_by=f"{cut.name}@{ancestors.highest[cut.name]}")
 
 
-def start_afresh(run: RunStatement, seq: int) -> bytes:
-    """Forgets all that the earlier attempts of a spoiled service have left or read. Returns its new spec."""
+def start_afresh(run: RunStatement, seq: int, service: StoredSpec) -> None:
+    """Forgets all that the earlier attempts of a spoiled service have left or read."""
     for table in ("snapshots", "snapshot_trees", "saved_files", "job_descent"):
         run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - constants
     run(_FORGET_WITHDRAWN, (seq,))
     run("UPDATE jobs SET checkpoint = NULL WHERE seq = ?", (seq,))
-    stored = _change(run, seq, dict.fromkeys((SPOILED_BY, *_ABOUT_SAVED_FILES)))
-    descent.note_job(run, seq, (spec := specs.parsed(stored)) | {"inputs": unchosen_inputs(spec)})
-    return stored
-
-
-def _change(run: RunStatement, seq: int, changes: Mapping[str, Any]) -> bytes:
-    changed = specs.changed(run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchall()[0][0], changes)
-    run("UPDATE jobs SET spec = ? WHERE seq = ?", (changed, seq))
-    return changed
+    job_notes.change(run, seq, spoiled_by=None, resumed=None, checkpointed=None, passed_over=None, fallback=None)
+    descent.note_job(run, seq, service | {"inputs": unchosen_inputs(service)})
 
 
 def stand_in_for(run: RunStatement, seq: int, command: StartStandIn) -> NewJob:

@@ -9,13 +9,14 @@ from collections.abc import Callable
 from typing import Any
 
 from coordination.jobs.records import Input
-from coordination.jobs.series import MARK, WAS_STALE, place_of, series_of
+from coordination.jobs.series import MARK, place_of, series_of
 from coordination.jobs.spelling import RECURRING
 from coordination.jobs.states import JobState
 from coordination.jobs.values import choices
 from coordination.queue import origins, specs
 from coordination.queue.commands import AttemptDone, NewJob
 from coordination.queue.specs import StoredSpec
+from coordination.queue.tables import job_notes
 from coordination.queue.tables.streaks import Ended, Streaks
 from coordination.queue.versions import choosing, descent, keeping, making, series, serving
 from coordination.queue.versions.choosing import Chosen, Gone, Window
@@ -77,15 +78,17 @@ class Tracking:
         spec = specs.parsed(stored)
         if with_descent and "service" in spec and (name := serving.awaited_name(self._run, spec)):
             raise serving.NoVersionYet(serving.WAITS_FOR + name)
-        if serving.SPOILED_BY in spec:
-            spec = specs.parsed(stored := serving.start_afresh(self._run, seq))
+        notes = job_notes.of(self._run, seq)
+        if "spoiled_by" in notes:
+            serving.start_afresh(self._run, seq, spec)
         if chooses_again := with_descent and ("service" in spec or "follow" in spec):
             spec["inputs"] = serving.unchosen_inputs(spec)
         mark = spec.get(MARK)
         changes: dict[str, Any] = {}
-        if mark is not None and "after" in mark and "uses" not in mark:
-            changes[MARK] = mark = mark | {"uses": series.uses_of(self._run, kind, mark, spec.get("inputs", {}))}
-            if not series.is_due(self._run, mark, spec.get("inputs", {})):
+        new_notes: dict[str, Any] = {}
+        if mark is not None and "after" in mark and "uses" not in notes:
+            new_notes["uses"] = series.uses_of(self._run, kind, mark, spec.get("inputs", {}))
+            if not series.is_due(self._run, mark, new_notes["uses"], spec.get("inputs", {})):
                 raise NotDue
         chosen = {}
         for path, given in choosing.late_inputs(spec).items():
@@ -96,7 +99,7 @@ class Tracking:
                 raise Gone(f"there are no files for {path!r}: {error}") from None
             if with_descent and "versions" not in given:
                 chosen[path] = self._described(chosen[path], spec, now_ms, used)
-                changes["started_under"] = making.later_definition(self._run, spec)
+                new_notes["started_under"] = making.later_definition(self._run, spec)
         if chosen:
             changes["inputs"] = spec["inputs"] | {path: choice.input for path, choice in chosen.items()}
             untrusted = (path for path, choice in chosen.items() if choice.is_untrusted)
@@ -108,6 +111,8 @@ class Tracking:
             changes |= serving.new_seed(self._run, kind, spec)
         if changes:
             self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
+        if new_notes:
+            job_notes.change(self._run, seq, **new_notes)
         if chosen and with_descent:
             descent.note_job(self._run, seq, spec | {"inputs": changes["inputs"]})
             for choice in chosen.values():
@@ -143,7 +148,7 @@ class Tracking:
         self.ended += "after" in mark
         self._streaks.populated_job_ended(mark, Ended(seq, kind, state, now_ms))
         if state == JobState.COMPLETED:
-            series.note_completed(self._run, kind, mark, was_stale=WAS_STALE in spec)
+            series.note_completed(self._run, kind, mark, job_notes.of(self._run, seq))
 
     def _spec(self, seq: int) -> bytes:
         spec: bytes = self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchall()[0][0]

@@ -90,7 +90,7 @@ def work_of(id: str, spec: StoredSpec, requires: Mapping[str, Any], *, in_grid: 
         return json.dumps([id.partition(".")[0], params], sort_keys=True)
     if "array" in spec or not spec.get("working_dir"):
         return id
-    same = {key: value for key, value in spec.items() if key not in NOT_IN_KEY and key not in ("resumed", "published")}
+    same = {key: value for key, value in spec.items() if key not in NOT_IN_KEY}
     same["env"] = {name: text for name, text in spec.get("env", {}).items() if name != TRACE_VARIABLE}
     return json.dumps([same, requires.get("cpus")], sort_keys=True)
 

@@ -31,6 +31,7 @@ TABLES = (
     "version_facts",
     "version_holds",
     "job_descent",
+    "job_notes",
     "cuts",
     "withdrawn_versions",
     "keep_rules",

@@ -37,9 +37,7 @@ def test_stored_queue_keeps_its_versions_when_it_changes_to_the_present_rules(co
         switch = c.SetKeepRules(stored.now_ms, keeping.NO_RULES.text)
         stored.apply_batch([(stored.applied_index + 1, stored.applied_term, c.encode(switch))])
         after = dump(stored)
-    assert [after[table] for table in ("files", "lineage", "jobs")] == [
-        before[table] for table in ("files", "lineage", "jobs")
-    ]
+    assert (after["files"], after["lineage"]) == (before["files"], before["lineage"])
     assert [row[:2] for row in after["version_facts"]] == [row[:2] for row in before["lineage"]]
 
 

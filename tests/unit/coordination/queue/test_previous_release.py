@@ -45,6 +45,7 @@ for at in range(0, len(entries), at_once):
         told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
         # These fields of a claim are unknown to 0.6.0, or have another position there.
         shown = re.sub(", earlier_may_run=(True|False), earlier_errors=[(](Failed.*?e[)],? ?)*[)]", "", repr(answer))
+        shown = shown.replace(", untrusted=None", "")
         shown = re.sub(", (was_restored|has_changed|has_advanced|is_only_model)=False|, reports_work=True", "", shown)
         done.append((shown, [list(event.items()) for event in told]))
 run = state._db.execute
