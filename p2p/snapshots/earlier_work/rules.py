@@ -1,4 +1,4 @@
-"""Decides which restored files an attempt has left unfinished, or has added to twice. Pure.
+"""Decides which restored files an attempt has left unfinished, has added to twice, or must not have used. Pure.
 
 `Attempt.faults` is the verdict. Where the node could not observe a read, the rules assume what spares the job.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import re
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from p2p.snapshots.manifest import Sign, WrittenFile
 
 COLLECTION = 3  # files of one type in one folder, from which they count as the results for a list of items
 UNFINISHED = (Sign.FAILED, Sign.RECURRING, Sign.IN_STAGE)  # the signs of work that a later attempt must continue
+INEXACT = (Sign.INEXACT, Sign.INEXACT_READ)
 
 WINDOW_BYTES = 1 << 16
 DISTINCT_ROWS, ANY_ROWS = 3, 20  # this many do not recur by chance
@@ -86,7 +87,7 @@ class Attempt:
         """The files that keep the result from being whole, each with its sign."""
         repeated = [old.file._replace(sign=Sign.REPEATED) for old in self.restored if self._is_repeated(old)]
         half_written = [old.file for old in self.restored if self._is_half_written(old)]
-        return [*self._abandoned(), *half_written, *repeated]
+        return [*self._abandoned(), *half_written, *repeated, *self._inexact()]
 
     @cached_property
     def _has_resumed(self) -> bool:
@@ -232,6 +233,17 @@ class Attempt:
         if old.file.is_rewritten or not added:
             return False
         return min(earlier, added) > 1 if old.was_read else earlier + added >= COLLECTION
+
+    # -- files that their snapshot could not capture -------------------------------------------------------------------
+
+    def _inexact(self) -> Iterator[WrittenFile]:
+        """Such a file may not match the others, so it spoils the result unless it was replaced before any read."""
+        for old in self.restored:
+            if old.file.sign in INEXACT and old.is_work:
+                if old.was_read:
+                    yield old.file._replace(sign=Sign.INEXACT_READ, attempt=self.number)
+                elif old.file.sign is Sign.INEXACT_READ or old.change is not Change.OTHER:
+                    yield old.file._replace(attempt=self.number)
 
     # -- work that was repeated ----------------------------------------------------------------------------------------
 

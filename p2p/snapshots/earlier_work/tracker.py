@@ -12,6 +12,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from itertools import filterfalse
 from typing import NamedTuple
 
 import msgpack
@@ -81,19 +82,24 @@ class EarlierWork:
         self._seen_open: set[bytes] = set()
         self._stage_of: dict[bytes, int] = {}  # for those with the sign `IN_STAGE`
         self._programs: set[int] = set()  # of the stages that it was seen to run
+        self._followed_tops = tuple(map(followed.top_of, self._job.spec.followed))
         self._applies = not (self._job.spec.service or self._job.spec.interactive)
 
     # -- before the attempt starts -------------------------------------------------------------------------------------
 
     def start_from(self, contents: Contents) -> None:
         """Call it after the node's last read of the restored files, once `FileActivity.at_start` is set."""
-        if self._applies and contents.written:
+        if self._applies and (contents.written or contents.flaws):
             self._job.act(self._start_from, contents)
 
     def _start_from(self, contents: Contents) -> None:
         listing, inherited = self._activity.at_start, []
         excused = rules.left_to_lower_ranks(contents.written, contents.written_by_lower_ranks)
-        for file in map(self._after_ending, contents.written):
+        files = {file.path: self._after_ending(file) for file in contents.written}
+        for path in sorted(filterfalse(self._is_followed, contents.flaws)):
+            file = files.get(path, WrittenFile(path, self._job.attempt - 1))
+            files[path] = file if file.sign is Sign.INEXACT_READ else file._replace(sign=Sign.INEXACT)
+        for file in files.values():
             is_excused = file.path in excused and file.sign in rules.UNFINISHED
             stamp, entry = listing.get(file.path), contents.entries.get(file.path)
             if stamp is not None and entry is not None and stamp.is_file:
@@ -107,8 +113,11 @@ class EarlierWork:
                 self._reopenings[file.path] = self._watches.reopenings.watch(location)
 
     def _after_ending(self, file: WrittenFile) -> WrittenFile:
-        """A user who retries a job by hand has seen its error, so a file that was written once counts as finished."""
+        """A user who retries a job by hand has seen its error, so a file that was written once counts as finished,
+        and an inexact one as accepted."""
         failure = self._job.spec.failed_attempt(file.attempt)
+        if file.sign in rules.INEXACT and failure is not None and failure.is_retried_by_hand:
+            return file._replace(sign=Sign.NONE)
         if failure is None or file.sign not in (Sign.PENDING, Sign.SKIPPED, *rules.UNFINISHED):
             return file._replace(sign=Sign.NONE) if file.sign is Sign.PENDING else file
         if failure.is_retried_by_hand and not file.is_rewritten:
@@ -173,7 +182,6 @@ class EarlierWork:
         """The files that this attempt has written, without caches and followed folders."""
         activity, started_ns = self._activity, (self._job.started_ms or 0) * 1_000_000
         inherited = {old.file.path: old.version for old in self._inherited}
-        tops = tuple(map(followed.top_of, self._job.spec.followed))
 
         def is_written(path: bytes, stamp: Stamp) -> bool:
             if path in inherited:
@@ -184,7 +192,10 @@ class EarlierWork:
 
         changed = {path: stamp for path, stamp in files.listing.items() if stamp.is_file and is_written(path, stamp)}
         paths = changed.keys() - files.unreturned - files.unwritten if changed else ()
-        return {path: changed[path] for path in paths if not path.startswith(tops)}
+        return {path: changed[path] for path in paths if not self._is_followed(path)}
+
+    def _is_followed(self, path: bytes) -> bool:
+        return path.startswith(self._followed_tops)
 
     def _own(self, path: bytes, earlier: Restored | None) -> WrittenFile:
         activity = self._activity
@@ -361,9 +372,16 @@ def _extent(location: bytes) -> Extent | None:
 def explain_faults(job: SnapshotJob, faults: Sequence[WrittenFile]) -> RestoredFaults:
     """Tells the user why an attempt that has succeeded does not complete its job."""
     repeated = [file for file in faults if file.sign is Sign.REPEATED]
-    failed = [file for file in faults if file not in repeated and _has_failed(job, file)]
-    stopped = [file for file in faults if file not in (*repeated, *failed)]
+    inexact = [file for file in faults if file.sign in rules.INEXACT]
+    unfinished = [file for file in faults if file not in (*repeated, *inexact)]
+    failed = [file for file in unfinished if _has_failed(job, file)]
+    stopped = [file for file in unfinished if file not in failed]
     problems, code = [], None
+    if inexact:
+        problems.append(
+            f"it continued with a copy of {_named(inexact)} that may be incomplete, or older than its other files "
+            "(if its result is right, retry the job to accept it)"
+        )
     if repeated:
         problems.append(
             f"it started over and added to its restored {_named(repeated)}, so rows are there twice (make the program "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
@@ -55,7 +56,7 @@ def epochs(steps):
     return ", ".join(steps.replace("{}", str(number)) for number in range(1, 6))
 
 
-def after_error(attempt, **failure):
+def after_error(attempt, /, **failure):
     final = attempt.end()
     attempt.job.spec.earlier_errors = [ERROR | failure]
     return attempt.next_attempt(final.taken)
@@ -340,3 +341,45 @@ def test_file_that_the_program_deletes_as_it_ends_stays_deleted(first, end, is_b
     first.delete("model.pt")
     first.end(FAILED, graceful_from=first.now if "was_asked" in end else math.inf, **end)
     assert ("model.pt" in read(first.next_attempt().out)) == is_back
+
+
+# -- files that a snapshot could not capture ---------------------------------------------------------------------------
+
+INEXACT = "continued with a copy of 'out/buffer.bin' that may be incomplete"
+
+
+def after_flawed_snapshot(attempt, name="buffer.bin"):
+    do(attempt, f"write {name} {VALUES}, write last.pt 1")
+    capture = attempt.watcher.capture
+    with capture.of(attempt.places.list()) as files:
+        capture.link(files)
+        files.flaws[b"declared/out/" + name.encode()] = "kept changing"
+        capture.keep(files, [tree := files.whole()])
+    return attempt.next_attempt(SimpleNamespace(snapshot=SimpleNamespace(whole=tree)))
+
+
+@pytest.mark.parametrize(
+    ("retry", "fails"),
+    [
+        ("read last.pt, read buffer.bin, write last.pt 2, write buffer.bin 2", True),
+        ("read last.pt, read buffer.bin, write last.pt 2, delete buffer.bin", True),
+        ("read last.pt, write last.pt 2", True),
+        ("read last.pt, write last.pt 2, append buffer.bin 2", True),
+        ("read last.pt, write last.pt 2, write buffer.bin 2", False),
+        ("read last.pt, write last.pt 2, delete buffer.bin", False),
+    ],
+)
+def test_inexact_file_fails_the_job_unless_it_is_replaced_unread(first, retry, fails):
+    assert (INEXACT in verdict(do(after_flawed_snapshot(first), retry))) is fails
+
+
+def test_inexact_log_does_not_fail_the_job(first):
+    assert not verdict(do(after_flawed_snapshot(first, "train.log"), "read train.log, read last.pt, write last.pt 2"))
+
+
+@pytest.mark.parametrize("is_retried_by_hand", [False, True])
+def test_use_of_an_inexact_file_is_remembered_until_a_user_accepts_it(first, is_retried_by_hand):
+    second = do(after_flawed_snapshot(first), "read buffer.bin, write buffer.bin 2, write last.pt 2")
+    third = after_error(second, attempt=2, is_retried_by_hand=is_retried_by_hand)
+    do(third, "read last.pt, write buffer.bin 3, write last.pt 3")
+    assert (INEXACT in verdict(third)) is not is_retried_by_hand
