@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 import shutil
 import signal
@@ -65,9 +66,9 @@ def start_a_cluster(f: Fleet) -> Steps:
     file = f.here.project / "config/token"
     file.unlink(missing_ok=True)
     yield
-    assert re.fullmatch("[0-9a-f]{64}", file.read_text())
+    assert len(base64.b64decode(file.read_text())) == 32
     assert file.stat().st_mode & 0o077 == 0
-    f.use_token(file.read_text())
+    f.use_token(file.read_text().strip())
     yield
     for name in ("box-2", "box-3"):
         f[name].launch()
