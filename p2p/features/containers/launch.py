@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.values.image_paths import PLAIN
 from coordination.jobs.values.images import PASSWORD
+from coordination.jobs.values.kept_paths import NONE
 from p2p.features.containers import confined, node_python
 from p2p.features.containers.applied import AppliedImage
 from p2p.features.containers.engines import APPTAINER, ContainerMount, ContainerSpec, Engine
@@ -113,6 +114,7 @@ class Image(NamedTuple):
             ),
             "kept": [path for path in job.spec.output_paths if path.startswith("/")],
             "rescue": str(job.work) if start == "/" else "",
+            "copies_unkept": job.spec.kept != NONE and not job.spec.recurring,
         }
         command = applied.main_command(command, self.runtime.python, cwd)
         models = str(hub_caches.cache_of_user(self.runtime.commands.parent, job))

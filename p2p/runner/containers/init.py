@@ -86,7 +86,14 @@ def _run(keeper: JsonLinesChannel, order: dict[str, Any], env: dict[str, str], s
     with _listening(pause_address(processes.host_folder(env))) as for_pauses:
         keeper.send({"pid": child.pid})
         outcome = job.watch(keeper, wakeups, entrance, for_pauses)
-    unkept.report(order["searched"], order["kept"], since_ns, rescue=order["rescue"], folder=order["folder"])
+    unkept.report(
+        order["searched"],
+        order["kept"],
+        since_ns,
+        rescue=order["rescue"],
+        folder=order["folder"],
+        makes_copies=order["copies_unkept"] and not job.was_stopped,
+    )
     return outcome | {"out_of_memory": order["has_memory_limit"] and _oom_kills() > kills}
 
 
@@ -104,6 +111,10 @@ class ContainerProcesses:
         self._job_env = job_env
         self._leftovers: Leftovers | None = None  # while they may finish their work
         self._look_at = 0.0
+
+    @property
+    def was_stopped(self) -> bool:
+        return self._stopping
 
     def watch(
         self, keeper: JsonLinesChannel, wakeups: int, entrance: ContainerEntrance, for_pauses: socket.socket | None

@@ -58,9 +58,10 @@ class ContainerPlan(NamedTuple):
     folder: str = ""
     stop_signal: int = signal.SIGTERM  # what the processes get in place of SIGTERM when the job is stopped
     has_entrypoint: bool = False
-    searched: Sequence[str] = ()  # these three are for `unkept.report`
+    searched: Sequence[str] = ()  # these four are for `unkept.report`
     kept: Sequence[str] = ()
     rescue: str = ""
+    copies_unkept: bool = False
     confinement: ConfinementPolicy | None = None  # this and the rest: see `p2p.features.containers.confined`
     proof: str = ""  # a mount point that only this container has
     unmasked: Mapping[str, str | None] = {}  # the image's own values of variables that the init does not get

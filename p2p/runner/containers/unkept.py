@@ -1,4 +1,7 @@
-"""Finds the files that a command wrote in the container itself, where they are about to be deleted. Runs in the init.
+"""Saves the files that a command wrote in the container itself, where they are about to be deleted. Runs in the init.
+
+They may be a model that nobody has declared as an output. They are copied into the attempt's folder, where they stay
+like those of a job without an image (`p2p.worker.outputs.outside_files`).
 
 The search skips software, caches and mounts, and is bounded by the number of files that have not changed.
 """
@@ -15,7 +18,9 @@ from contextlib import suppress
 from pathlib import Path
 
 FILE = ".image-files.json"  # in the job's folder: the sizes of the "lost" and the "rescued" files, by path
+COPIES = ".image-files"  # likewise: a folder that stands for ``/``
 MOST_UNCHANGED, MOST_IN_FOLDER, MOST_LISTED = 20_000, 2_000, 100
+MOST_COPIES = 10_000  # the largest files; an unpacked data set must not delay the job's end for long
 SEARCHED = frozenset({"home", "media", "mnt", "opt", "root", "srv"})
 # The names in / that are not part of the program of an image without a WORKDIR.
 SYSTEM = SEARCHED | {
@@ -27,14 +32,22 @@ _CACHES = frozenset({"__pycache__", "node_modules", "site-packages", "dist-packa
 _ESCAPE = re.compile(rb"\\([0-7]{3})")
 
 
-def report(tops: Collection[str], kept: Collection[str], since_ns: int, *, rescue: str, folder: str) -> None:
-    """Searches `tops`, except the paths in `kept`, and writes `FILE` into `folder`. `rescue` is a working directory
-    that stands for ``/``, and gets the files that belong to the program."""
+def report(
+    tops: Collection[str], kept: Collection[str], since_ns: int, *, rescue: str, folder: str, makes_copies: bool
+) -> None:
+    """Searches `tops`, except the paths in `kept`, and writes `FILE` and `COPIES` into `folder`. `rescue` is a working
+    directory that stands for ``/``, and gets the files that belong to the program."""
     found: dict[str, dict[str, int]] = {"lost": {}, "rescued": {}}
     with suppress(OSError):
-        for path, size in sorted(_written(tops, {*kept, *mount_points()}, since_ns), key=lambda pair: -pair[1]):
-            is_rescued = bool(rescue) and path.split("/")[1] not in SYSTEM and _copy(path, Path(rescue))
-            if len(sizes := found["rescued" if is_rescued else "lost"]) < MOST_LISTED:
+        written = sorted(_written(tops, {*kept, *mount_points()}, since_ns), key=lambda pair: -pair[1])
+        for place, (path, size) in enumerate(written):
+            if rescue and path.split("/")[1] not in SYSTEM and _rescue(path, Path(rescue)):
+                sizes = found["rescued"]
+            elif makes_copies and place < MOST_COPIES and _copy(path, size, Path(folder)):
+                continue
+            else:
+                sizes = found["lost"]
+            if len(sizes) < MOST_LISTED:
                 sizes[path] = size
         if any(found.values()):
             Path(folder, FILE).write_text(json.dumps(found), encoding="utf-8")
@@ -72,7 +85,22 @@ def mount_points() -> Iterator[str]:
         yield os.fsdecode(_ESCAPE.sub(lambda found: bytes([int(found[1], 8)]), line.split()[4]))
 
 
-def _copy(path: str, work: Path) -> bool:
+def _copy(path: str, size: int, folder: Path) -> bool:
+    """Returns False if that fails. It leaves most of the disk's free space to the job's declared outputs."""
+    target = folder / COPIES / path[1:]
+    try:
+        if shutil.disk_usage(folder).free < 3 * size:
+            return False
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy2(path, target)
+    except OSError:
+        with suppress(OSError):
+            target.unlink()
+        return False
+    return True
+
+
+def _rescue(path: str, work: Path) -> bool:
     """Returns False if that fails, or if the program has written the same relative path later."""
     top, target = work / path.split("/")[1], work / path[1:]
     with suppress(OSError):

@@ -98,7 +98,7 @@ class AttemptFiles:
     async def copy_outputs(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> StoredFiles:
         """Lets clients download the outputs from now on, and waits until other nodes have them."""
         self._expect(job, report, stored.outputs, None if job.spec.keeps_written else stored.project)
-        if job.spec.is_like_shell:
+        if job.spec.is_like_shell or job.spec.image:
             searching = self.outside.warnings(job, report.ended_ms, owes_outputs=stored.owes_outputs)
             copied, outside = await asyncio.gather(self._replicate(job, report, stored), searching)
         else:

@@ -36,6 +36,7 @@ from p2p.job_folder.folder_scan import (
     walk,
     write_stamps,
 )
+from p2p.runner.containers import unkept
 from p2p.snapshots.listing.places import keeps_project
 from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
 from p2p.worker.attempt.local_job import LocalJob
@@ -43,7 +44,7 @@ from p2p.worker.attempt.local_job import LocalJob
 MANIFEST = "work.manifest"
 _KNOWN_FOLDERS = frozenset(
     (WORK, OUTPUTS, CHECKPOINTS, JUPYTER, image_layout.MIRROR, HUB_VIEW, TEMPORARY, attempt_folder.TEMPORARY, FOLLOW)
-)
+) | {unkept.COPIES}
 
 
 class ChangedPath(NamedTuple):

@@ -11,6 +11,7 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import normalize
+from p2p.job_folder.folder_scan import walk
 from p2p.job_folder.small_files import read_end
 from p2p.runner.containers import unkept
 from p2p.snapshots.names import is_weights
@@ -34,11 +35,29 @@ def warnings(job: LocalJob, *, has_failed: bool) -> list[JobWarning]:
     return [job_warnings.IMAGE(text)] if text else []
 
 
+def copied_files(job: LocalJob) -> dict[str, int]:
+    """The sizes of the files that were saved from the container and may be results, by their paths there, the largest
+    first. Call it on the job's behalf."""
+    top = job.folder / unkept.COPIES
+    if top.is_symlink():
+        return {}
+    found = walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False)
+    sizes = {f"/{os.fsdecode(path)}": stamp.size for path, stamp, _ in found if stamp.is_file}
+    return {
+        path: sizes[path] for path in sorted(sizes, key=lambda path: -sizes[path]) if _matters(job, path, sizes[path])
+    }
+
+
 def _lost(job: LocalJob, sizes: dict[str, int]) -> str:
-    is_docker = follows_docker(job.spec.image_mode)
     paths = [path for path, size in sizes.items() if _matters(job, path, size)]
-    if not paths:
-        return ""
+    return (
+        f"files outside its outputs were deleted with the container: {named_with_advice(job, paths)}" if paths else ""
+    )
+
+
+def named_with_advice(job: LocalJob, paths: list[str]) -> str:
+    """Names files of the container, and says how a job can keep them."""
+    is_docker = follows_docker(job.spec.image_mode)
     folder, spelling = _folder(paths[0]), job.spec.spelling
     options = [] if is_docker else [spelling.option("--image-mode", "docker")]
     advice = spelling.give("submit with", *options, spelling.option("--output", folder))
@@ -47,7 +66,7 @@ def _lost(job: LocalJob, sizes: dict[str, int]) -> str:
         advice = (
             f"write them in the working directory, or {advice}" if folder else "write them in the working directory"
         )
-    return f"files outside its outputs were deleted with the container: {_named(paths)} (to keep such files, {advice})"
+    return f"{_named(paths)} (to keep such files, {advice})"
 
 
 def _matters(job: LocalJob, path: str, size: int) -> bool:

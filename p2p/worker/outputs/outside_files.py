@@ -1,7 +1,8 @@
 """Warns about files that a job has written outside its project, and says how to fetch them.
 
 Only the jobs of ``p2pctl run`` and others with the output ``.`` are observed (`is_like_shell`). Any other job
-has declared what to keep, and may write to shared storage on purpose.
+has declared what to keep, and may write to shared storage on purpose. A container has no such storage, so the
+files that were saved from one are reported for any job.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-from coordination.job_warnings import FILES_OUTSIDE, JobWarning, first_of
+from coordination.job_warnings import FILES_OUTSIDE, MOST_NAMED, JobWarning, first_of
 from p2p.filestore.freeing.cleaner import size_text
 from p2p.job_folder.small_files import write_new
+from p2p.runner.containers import unkept
 from p2p.runner.linux import processes
 from p2p.snapshots.names import is_weights
 from p2p.snapshots.writers import inspecting, open_for_writing
@@ -31,6 +33,7 @@ from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.confinement.site import TMP
 from p2p.worker.inspection.processes import members
 from p2p.worker.machine import job_environment
+from p2p.worker.outputs import image_notes
 from p2p.worker.outputs.outside_search import MOST_FILES, OutsideFile, Search
 from p2p.worker.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles, rest_is_scratch
 
@@ -41,7 +44,8 @@ SAMPLE_SECONDS = 1.0  # the shortest interval between two samples of open files
 FIRST_SEARCH_SECONDS, LONGEST_PAUSE_SECONDS = 15.0, 600.0  # the pause between searches grows with a running job's age
 HUNG_SECONDS = 20.0  # a path may lead to a network file system that hangs
 MOST_OPENED = 1_000
-SCRIPT, LIST = "keep-outside", "keep-outside.list"
+SCRIPT = "keep-outside"
+CONTAINER_SCRIPT = "keep-from-container"
 
 
 class OutsideFiles:
@@ -90,10 +94,15 @@ class OutsideFiles:
 
     async def warnings(self, job: LocalJob, ended_ms: int | None, *, owes_outputs: bool = True) -> list[JobWarning]:
         """Those of a finished attempt. For `owes_outputs`, see `rest_is_scratch`."""
-        if not job.spec.is_like_shell or job.started_ms is None:
+        if job.started_ms is None:
             return []
-        self._note_company(job)
-        return await _unless_hung(job, lambda: self._at_end(job, ended_ms or _now_ms(), owes_outputs)) or []
+        found: list[JobWarning] = []
+        if job.spec.image:
+            found += await _unless_hung(job, lambda: self._from_container(job)) or []
+        if job.spec.is_like_shell:
+            self._note_company(job)
+            found += await _unless_hung(job, lambda: self._at_end(job, ended_ms or _now_ms(), owes_outputs)) or []
+        return found
 
     def _note_company(self, job: LocalJob) -> None:
         for other in self._jobs() if job.confinement is not None else ():
@@ -118,8 +127,18 @@ class OutsideFiles:
         text = f"{_summary(places)}, written {where}, on node {node.node} (host {node.host})"
         if len(found) >= MOST_FILES:
             text += f". The search stopped after {MOST_FILES:,} files"
-        text += self._advice(job, found)
+        text += self._advice(job, found, SCRIPT)
         return [FILES_OUTSIDE(text, node=node.node, paths=list(places), **_expected_back(job, found))]
+
+    def _from_container(self, job: LocalJob) -> list[JobWarning]:
+        if not (sizes := job.act(image_notes.copied_files, job)):
+            return []
+        node, top, paths = self._node, f"{os.path.realpath(job.folder)}/{unkept.COPIES}", list(sizes)
+        text = f"{image_notes.named_with_advice(job, paths)}, written in the container and saved on node {node.node}"
+        text += self._advice(
+            job, [OutsideFile(top + path, size, top) for path, size in sizes.items()], CONTAINER_SCRIPT
+        )
+        return [FILES_OUTSIDE(text, node=node.node, paths=paths[:MOST_NAMED])]
 
     def _search(self, job: LocalJob, until_ms: int) -> list[OutsideFile]:
         search, seen = Search(job, until_ms), job.outside
@@ -139,18 +158,18 @@ class OutsideFiles:
         paths.update(*(list(other.outside.opened) for other in self._jobs() if other is not job))
         return paths.difference(list(job.outside.opened))
 
-    def _advice(self, job: LocalJob, found: Sequence[OutsideFile]) -> str:
+    def _advice(self, job: LocalJob, found: Sequence[OutsideFile], name: str) -> str:
         """A member's next job can read its user's directories, but not the folder of this attempt."""
         own = os.path.realpath(job.folder)
         is_closed = job.confinement is not None and any(is_within(file.path, [own]) for file in found)
         try:
             if job.confinement is None or is_closed:
-                script = job.act(_write_script, job.folder, [file.path for file in found])
+                script = job.act(_write_script, job.folder / name, [file.path for file in found])
             else:
                 folder = Path(job.confinement.home, ".cache/p2p-kept", job.folder.name)
-                script = job.act(_write_script, folder, [_for_next_job(job, file.path) for file in found])
+                script = job.act(_write_script, folder / name, [_for_next_job(job, file.path) for file in found])
         except OSError as error:
-            log.warning("job %s, attempt %d: cannot write %s: %s", *job.key, SCRIPT, error)
+            log.warning("job %s, attempt %d: cannot write %s: %s", *job.key, name, error)
             return ""
         who = "An admin can fetch them with" if is_closed else "To fetch them, run"
         return f". {who}: {self._node.fetch_command(script)}"
@@ -214,14 +233,14 @@ def _for_next_job(job: LocalJob, path: str) -> str:
     return path
 
 
-def _write_script(folder: Path, paths: Sequence[str]) -> Path:
+def _write_script(script: Path, paths: Sequence[str]) -> Path:
     """The script copies the files to the outputs of the job that runs it."""
-    base = os.path.commonpath([Path(path).parent for path in paths])
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_new(folder / LIST, b"".join(os.fsencode(path[len(base) :].lstrip("/")) + b"\0" for path in paths))
-    copy = f'xargs -0 cp -p --parents -t "$P2P_OUTPUT_DIR" -- < {shlex.quote(str(folder / LIST))}'
-    write_new(folder / SCRIPT, os.fsencode(f"cd {shlex.quote(base)} && {copy}\n"))
-    return folder / SCRIPT
+    base, listing = os.path.commonpath([Path(path).parent for path in paths]), script.with_suffix(".list")
+    script.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_new(listing, b"".join(os.fsencode(path[len(base) :].lstrip("/")) + b"\0" for path in paths))
+    copy = f'xargs -0 cp -p --parents -t "$P2P_OUTPUT_DIR" -- < {shlex.quote(str(listing))}'
+    write_new(script, os.fsencode(f"cd {shlex.quote(base)} && {copy}\n"))
+    return script
 
 
 def _now_ms() -> int:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -82,10 +84,14 @@ def test_ignored_files_are_copied_with_the_jobs_own_rights(site: Site, project: 
     assert site.p2pctl(role, project, "run", "--", "sh", "read.sh", project).out == expected
 
 
-def test_files_that_were_lost_with_the_container_are_named(site: Site, project: Path) -> None:
+def test_files_that_a_job_left_in_its_container_can_be_fetched(site: Site, project: Path, tmp_path: Path) -> None:
     (project / "train.sh").write_text("mkdir /tmp/results; echo a > /tmp/results/a.txt")
     said = site.p2pctl("member", project, "run", "--image", site.image, "--", "sh", "train.sh")
-    assert "deleted with the container: '/tmp/results/a.txt'" in said.err
+    message = " ".join(said.err.split())
+    assert "'/tmp/results/a.txt' (to keep such files" in message
+    (script,) = re.findall(r"An admin can fetch them with: p2pctl fetch .*? -- sh (\S+)\)", message)
+    subprocess.run(["sh", script], env={**os.environ, "P2P_OUTPUT_DIR": str(tmp_path)}, check=True)
+    assert (tmp_path / "a.txt").read_text() == "a\n"
 
 
 @pytest.mark.parametrize(("role", "has_image"), [("admin", False), ("member", False), ("member", True)])

@@ -83,7 +83,7 @@ def test_run_gives_the_result_of_the_engine(site: Site, publish: Publish, tmp_pa
         out = out.replace("/ ", f"{said.out.split()[0]} ", 1)
     assert (said.code, said.out, files_in(project)) == (code, out, files), said.err
     assert ("command is ignored" in said.err) == ("ignored" in file.arguments)
-    assert "deleted with the container" not in said.err
+    assert "the container" not in said.err
 
 
 def test_plain_mode_keeps_outputs_in_the_image_and_names_what_it_skips(
@@ -93,9 +93,12 @@ def test_plain_mode_keeps_outputs_in_the_image_and_names_what_it_skips(
     record = site.finish(script, image=publish("nvidia-cuda"), cwd="/workspace", outputs=["out"])
     assert record["out"] == "cwd=/workspace home=/root env= arguments= base=baked\n"
     assert fetched(site, record["id"], tmp_path) == {"out/base": "baked", "out/model": "weights \n"}
-    (warning,) = record["warnings"]
-    assert "without the image's ENTRYPOINT '/opt/nvidia/entrypoint.sh' (--image-mode docker" in warning
-    assert "deleted with the container: '/opt/other.pt'" in warning
+    warnings = {warning["code"]: warning for warning in record["warning_details"]}
+    assert (
+        "without the image's ENTRYPOINT '/opt/nvidia/entrypoint.sh' (--image-mode docker"
+        in warnings["image"]["message"]
+    )
+    assert warnings["files_outside"]["fields"]["paths"] == ["/opt/other.pt"]
 
 
 @campaign

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
+from types import SimpleNamespace
 
 from p2p.runner.containers import unkept
 
@@ -16,5 +18,17 @@ def test_file_that_was_copied_with_its_old_time_is_found(tmp_path):
         path.write_text("x")
         os.utime(path, (1, 1))
     os.utime(of_image.parent, (1, 1))  # as if the command had only changed the permissions of the file
-    unkept.report([str(tmp_path)], [], since_ns, rescue="", folder=str(tmp_path))
+    unkept.report([str(tmp_path)], [], since_ns, rescue="", folder=str(tmp_path), makes_copies=False)
     assert json.loads((tmp_path / unkept.FILE).read_text())["lost"] == {str(copied): 1}
+
+
+def test_files_are_copied_as_far_as_the_disk_allows(tmp_path, monkeypatch):
+    container, folder = tmp_path / "container", tmp_path / "attempt"
+    container.mkdir()
+    folder.mkdir()
+    (container / "small.pt").write_text("x")
+    (container / "large.pt").write_text("x" * 50)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100))
+    unkept.report([str(container)], [], 0, rescue="", folder=str(folder), makes_copies=True)
+    assert [path.name for path in (folder / unkept.COPIES).rglob("*.pt")] == ["small.pt"]
+    assert json.loads((folder / unkept.FILE).read_text())["lost"] == {str(container / "large.pt"): 50}
