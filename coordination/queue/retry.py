@@ -4,7 +4,7 @@ The invariant: every voter derives the same next attempt from the journal alone.
 facts that only the leader has, so the leader decides that (`coordination.leader.retrying.retry_decision`) and journals
 a `commands.Ruling`. Nothing here reads a clock or draws a random number.
 
-`_attempt_failed` in `coordination.queue.state_machine` carries out a ruling in this order:
+`_attempt_failed` in `coordination.queue.state_machine` carries out a ruling as follows:
 
 1. If the ruling says so, the job switches to another snapshot.
 2. The failure is counted, unless the ruling `renews` the attempts. The job fails if the ruling `is_last`, if it has no

@@ -127,12 +127,13 @@ class JobListQuery:
         self, state: str, after: RowSortKey, filters: Mapping[str, str]
     ) -> Iterator[tuple[RowSortKey, str | None]]:
         """The jobs in one final state that are not array members."""
-        index = "singles_done WHERE"
+        index, is_of_user = "singles_done", "1"
         if "user" in filters:
-            index = f"singles_done_of_user WHERE {indexed_field('user')} = :user AND"
+            index, is_of_user = "singles_done_of_user", f"{indexed_field('user')} = :user"
         scan = (
-            f"SELECT finished_ms, seq, {condition(filters)} FROM jobs INDEXED BY {index} state = :state "  # noqa: S608
-            f"AND {IS_SINGLE} AND finished_ms <= :at_ms AND (finished_ms, seq) < (:at_ms, :seq) "
+            f"SELECT finished_ms, seq, {condition(filters)} FROM jobs INDEXED BY {index} "  # noqa: S608
+            f"WHERE {is_of_user} AND state = :state AND {IS_SINGLE} "
+            "AND finished_ms <= :at_ms AND (finished_ms, seq) < (:at_ms, :seq) "
             "ORDER BY finished_ms DESC, seq DESC"
         )
         values = {**filters, "state": state, "at_ms": after.at_ms, "seq": after.seq}

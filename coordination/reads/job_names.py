@@ -130,7 +130,7 @@ def _newest_named(execute: Execute, before: int, name: str) -> Iterator[tuple[in
     """As `_newest`, for those that may have this name."""
     jobs = map(_job, execute(_JOBS_NAMED, (name, before)))
     arrays = map(_array, execute(_ARRAYS_NAMED, (before, needle_for(name), name)))
-    return iter(merge(jobs, arrays, key=itemgetter(0), reverse=True))
+    yield from merge(jobs, arrays, key=itemgetter(0), reverse=True)
 
 
 def _job(row: tuple[int, str | None]) -> tuple[int, _Candidate | None]:

@@ -16,8 +16,10 @@ from coordination.jobs.experiments import direction
 
 HAS_OUTPUTS: Final = "has_outputs"
 MOST_THRESHOLDS = 20
-LONGEST_NAME, LONGEST_CAVEAT = 200, 400
-MOST_LISTED, LISTED_CHARS = 20, 80  # of the numbers in a message, and of each name
+LONGEST_NAME = 200
+LONGEST_CAVEAT = 400
+MOST_LISTED = 20  # numbers in a message
+LISTED_CHARS = 80  # of the name of each
 HIGHEST_RATE = 1.000001  # a sum in single precision may exceed 1
 
 _NUMBER = re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?")

@@ -6,7 +6,7 @@ attempt ended, how long it ran, and what it did to its files. They read an error
 as a pipe, a pause or a GPU. Guesses (`JobStanding.saved`, `FailureSigns.import_error`) choose only the delay, the node
 and the snapshot of the next attempt.
 
-A retry happens in this order:
+A retry has these steps:
 
 1. A worker reports a failed attempt, or the leader gives one up because its lease has lapsed. Both lead to
    `with_rulings` in `attempt_ends`.

@@ -1,4 +1,4 @@
-"""The leader's state in memory, which each term builds anew.
+"""The leader's state in memory, which each term builds from scratch.
 
 `leases` says which worker has which attempt, and `endings` which given-up attempts may still be running. Workers'
 claims wait in `rounds`, which keeps room for `expected_jobs` and asks for `route_checks`. `coordination.leader.core`

@@ -4,7 +4,7 @@ The invariant: no change of the definition deletes anything unless an operator h
 error can lower a `keep`, and a deleted version cannot be brought back. The queue therefore deletes by its own copy of
 the rules, and `coordination.queue.versions.keeping` finds what they delete.
 
-`VersionTrimmer.run` works in this order:
+`VersionTrimmer.run` has these steps:
 
 1. It derives the rules that the definition and the users' schedules ask for.
 2. It works out what only those rules would delete (`coordination.reads.keep_changes`), and keeps the earlier rules for
@@ -180,8 +180,9 @@ class VersionTrimmer:
 
     async def _delete(self, command: c.TrimSeries | c.ExpireVersions) -> int:
         trimmed: Trimmed = await self._leader.propose(command)
-        for hook in self._leader.hooks.trimmed if trimmed.deleted else ():
-            hook(trimmed)
+        if trimmed.deleted:
+            for hook in self._leader.hooks.trimmed:
+                hook(trimmed)
         return trimmed.deleted
 
     def why_job_waits(self, job: JobSpec) -> str:
@@ -279,7 +280,9 @@ def _flows(kinds: Kinds) -> list[Flow]:
 def _readers_of_new(kinds: Kinds) -> Mapping[str, list[JobSeries]]:
     readers = defaultdict(set)
     for name, kind in kinds.by_name.items():
-        for params in kind.combinations() if kind.trigger else ():
+        if not kind.trigger:
+            continue
+        for params in kind.combinations():
             with suppress(ValueError):  # the populator reports that the kind cannot be submitted
                 inputs = name_params.filled_inputs(kind.inputs | kind.follow, kind.param_texts(params))
                 for choice in filter(None, map(choices.parse, inputs.values())):

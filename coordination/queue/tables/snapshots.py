@@ -5,7 +5,7 @@ resume from. That is not always the newest one, because a snapshot that was take
 replace a sound one. The rules of the ranking are pure, and are in `snapshot_ranking`. The queue stores only the roots
 of a snapshot's trees, whose bytes are on the nodes.
 
-A snapshot passes through this module in this order:
+A snapshot passes through this module as follows:
 
 1. A worker describes its files as a `Snapshot`, and the leader journals that in a `commands.KeepSnapshots`.
 2. `record_snapshot` inserts it, unless it is a repetition. It ranks the job's snapshots again, and deletes those that
@@ -484,7 +484,8 @@ def restorable(snapshots: Sequence[Recorded]) -> list[Recorded]:
 # reason, which `fetch` reports.
 
 
-_LATEST_ATTEMPTS, _LONGEST_ATTEMPTS = 2, 2  # kept per job: the latest, and of the others those that ran longest
+_LATEST_ATTEMPTS = 2  # whose last snapshots a job keeps
+_LONGEST_ATTEMPTS = 2  # likewise, among its other attempts
 _MAX_DROP_REASONS = 100  # reasons per job
 OVER_LIMIT = (
     f"a job keeps only those of its {_LATEST_ATTEMPTS} latest attempts, "

@@ -6,7 +6,7 @@ the model that a job is reading, a batch that no trainer has seen, or the last g
 grows with age: a user places it, or it belongs to an unfinished job, to a reader's position, or to one of the few
 stored definitions.
 
-A kind's `keep` takes effect in this order:
+A kind's `keep` takes effect as follows:
 
 1. The leader derives `KeepRules` from the definition, and stores them in the queue with `commands.SetKeepRules`
    (`coordination.leader.versions.trimming`). Every deletion follows that copy, so an edited file or another leader's

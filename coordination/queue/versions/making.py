@@ -5,7 +5,7 @@ trust a version without checking it, so a second way to make one would let an in
 job's publication is part of the journal entry that completes the job. It therefore happens exactly once, even if the
 leader changes, and before any dependent starts.
 
-A job with the field `publish` gets its version in this order:
+A job with the field `publish` gets its version as follows:
 
 1. The state machine applies a `Finish` with a successful attempt (`_finish_attempt` in
    `coordination.queue.state_machine`), and calls `publish`. That describes the job's outputs as an `Offer`. The worker
