@@ -1,6 +1,6 @@
 """Chooses the snapshot from which an attempt starts, and gets its trees onto this node.
 
-**An attempt starts from the first of the job's snapshots that any node still has, and all members of a gang start from
+**An attempt starts from the first of the job's snapshots that it can download, and all members of a gang start from
 the same one.** A member that fell back to an older snapshot alone would train with a state that the others have left
 behind. So it fails to start instead, if the other members may have got the newer one.
 
@@ -8,8 +8,9 @@ The leader sends the snapshots with the claim, in the order in which to try them
 `coordination.queue.tables.snapshots` chooses them, and chooses none if a failed job has nothing to continue from.
 `JobSnapshots.restore` calls `restore`:
 
-1. For each snapshot, it downloads the trees, and `p2p.snapshots.restore` writes their files. If a tree is unavailable,
-   it tries the next snapshot, and the job gets a warning.
+1. For each snapshot, `p2p.filestore.fetching.fetches` downloads the trees, and `p2p.snapshots.restore` writes their
+   files. If a tree is damaged, or its download makes no progress for a minute, it tries the next snapshot, and the job
+   gets a warning. The job's saved checkpoints come after its snapshots.
 2. If no snapshot can be restored, the attempt starts from the beginning. A component that continues an earlier run
    starts from the files of that run instead (`p2p.snapshots.continuing`).
 
@@ -65,7 +66,7 @@ async def restore(
     files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: ReceivedPieces = NOTHING
 ) -> tuple[Contents, list[JobWarning]]:
     """Returns what was restored, and the warnings about it. `others` are the jobs that run on this node.
-    Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
+    Raises OSError, and Unavailable if a gang's members could differ. The attempt then fails with `files_missing`."""
     contents, warnings, sources = Contents(), list[JobWarning](), list(_sources(job))
     if not job.spec.working_dir:  # otherwise they exist
         await files.run(_make_folders, job)
