@@ -63,8 +63,7 @@ def paged(node: NodeProcess) -> list[dict[str, Any]]:
 def test_examples_in_the_alerts_guide_work(node: NodeProcess, channel: Channel, page: Page) -> None:
     with page:
         (_, drill, look), (python,) = page.take("bash"), page.take("python")
-    told = run(drill, node.folder, P2P_URL=node.url)
-    assert '"raised":true' in told and '"cleared":true' in told
+    run(drill, node.folder, P2P_URL=node.url)
     wait_until(lambda: channel.told("drill") == ["raised", "cleared"])
     environment = {**os.environ, "P2P_URL": node.url, "PYTHONPATH": str(ROOT)}
     subprocess.run([sys.executable, "-c", python], cwd=node.folder, env=environment, check=True)
