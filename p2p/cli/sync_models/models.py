@@ -39,6 +39,7 @@ class Model(NamedTuple):
     size: int
     tags: tuple[str, ...]
     nodes: frozenset[str]
+    is_pinned: bool
 
     @property
     def label(self) -> str:
@@ -72,7 +73,8 @@ def versions_of(client: CliClient, names: Iterable[str]) -> Iterator[list[Model]
 
 def _model(version: JsonObject) -> Model:
     tags, nodes = tuple(version["tags"]), frozenset(version["nodes"])
-    return Model(version["name"], version["version"], version["root"], version["size"], tags, nodes)
+    is_pinned = version.get("pinned", False)
+    return Model(version["name"], version["version"], version["root"], version["size"], tags, nodes, is_pinned)
 
 
 def _current(client: CliClient, name: str) -> Model:
@@ -219,14 +221,19 @@ def _read(client: CliClient, model: Model, node: str, share: NodeModels, bar: Ba
 
 
 def old_versions(client: CliClient, names: Sequence[str]) -> list[Model]:
-    """The versions that are older than the current one."""
-    return [
-        version
-        for versions in versions_of(client, names)
-        for version in versions
-        if version.version < best(versions).version
-    ]
+    """The versions that are older than the current one, except those that are pinned, or that ``NAME@TAG`` chooses."""
+    old = []
+    for versions in versions_of(client, names):
+        current = best(versions).version
+        later_tags: set[str] = set()
+        for version in versions:
+            tags = {tag for tag in version.tags if not tag.startswith("job-")}
+            if version.version < current and tags <= later_tags and not version.is_pinned:
+                old.append(version)
+            later_tags |= tags
+    return old
 
 
 def drop(client: CliClient, model: Model) -> None:
-    client.delete(f"/files/{quote(model.label)}")
+    """Later versions usually descend from it, and stay."""
+    client.delete(f"/files/{quote(model.label)}?alone=1")

@@ -29,7 +29,7 @@ from p2p.transfer.fetching.landing import WantedTrees, land
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.sending.upload import await_copies, upload
 from tests.support.certificates import Authority
-from tests.support.cli import environment
+from tests.support.cli import environment, p2pctl
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, destroy, wait_until
 from tests.support.patience import HUNG
 from tests.support.platforms.builds import PREVIOUS_RELEASE, node_prefix
@@ -191,6 +191,20 @@ def test_sync_models_distributes_promoted_models_to_every_node(
     sync("--verify", "models/best")
     assert "models/best@1" in sync("--prune", "models/best")
     assert sync("--prune", "models/best") == "there are no old versions\n"
+
+
+def test_sync_models_prunes_ancestors_but_no_version_that_a_tag_or_a_pin_chooses(
+    running_node: NodeProcess, capfd: pytest.CaptureFixture[str]
+) -> None:
+    script = 'echo $P2P_JOB_ID > "$P2P_OUTPUT_DIR/weights"'
+    for number in range(5):
+        inputs = {"from": "pruned@latest"} if number else {}
+        job = running_node.submit(command=["sh", "-c", script], inputs=inputs, publish="pruned")
+        running_node.wait_for(job, "completed")
+    for words in (["tag", "pruned@1", "baseline"], ["tag", "pruned@2", "baseline"], ["keep", "pruned@3"]):
+        assert p2pctl("files", *words, via=running_node).code == 0
+    assert sync_models.main(["--prune", "pruned", "--url", running_node.url]) == 0
+    assert re.findall(r"^pruned@(\d) +\d", capfd.readouterr().out, re.MULTILINE) == ["4", "1"]
 
 
 @pytest.mark.parametrize(("source", "taker"), [("n1", "n2"), (HIDDEN, "n1"), ("n2", HIDDEN)])
