@@ -212,7 +212,7 @@ TLS_FILES = AlertType("tls_files", "tls", UNRANKED, CRITICAL, None,
     "The new certificate files are invalid, so the node keeps its old certificate.", "Correct the files.")
 TOKEN_OUTDATED = AlertType("token_outdated", "token", 4, WARNING, None,
     "The cluster token was rotated while the node was down, and the node cannot fetch the new one.",
-    "Put the new token in the node's token file and restart it, before the old token expires.")
+    "Put the new token in the node's token file and restart it.")
 # fmt: on
 CATALOGUE = tuple(value for value in tuple(globals().values()) if isinstance(value, AlertType))
 

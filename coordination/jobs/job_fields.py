@@ -489,7 +489,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     publish: NameTemplate | None = job_field(
         "a file name, in which `{param}` is replaced; when the job completes, its outputs become the newest version "
-        "of that name, unless they equal it; a `service` instead publishes each of its `outputs` whenever it is saved",
+        "of that name; a `service` instead publishes each of its `outputs` whenever it is saved",
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
         affects=Affects.NOTHING,

@@ -49,8 +49,8 @@ def rotate(
     uses, in config/token and in your contexts. If you use a personal token, or none of these holds the old one, the new
     one is printed. In a fleet, run `p2pctl fleet up` afterwards, which updates config/token on the hosts.
 
-    Nodes need no restart, and users' tokens are not affected. Remove untrusted nodes first, because every running node
-    gets the new token.
+    Nodes need no restart, and users' tokens are not affected. Remove any node that you no longer trust first, because
+    every trusted node that is running gets the new token.
     """
     grace_seconds = time_of("grace", grace) or 0.0
     if grace_seconds > LONGEST_GRACE_SECONDS:
