@@ -191,7 +191,7 @@ def test_members_job_resumes_with_its_inputs_in_an_environment_that_is_built_onc
     assert (log_of(site.node, job), site.text(job, "out/log")) == ("open to all\n", "resumed\n")
 
     def builds_for(user: str) -> tuple[bool, int]:
-        job = site.submit(user, "python -c 'import tiny_data'", env={"SEED": "2"}, **fields)
+        job = site.submit(user, "python -c 'import tiny_data'; mkdir out", env={"SEED": "2"}, **fields)
         assert site.finish(job)["state"] == "completed"
         return bool(log_of(site.node, job, "stderr")), site.index.downloads()["tiny_data-1.0-py3-none-any.whl"]
 
