@@ -34,6 +34,10 @@ _USUAL_KEEPALIVE = (7200, 7200, 75, 9, 0)
 JsonObject = dict[str, Any]
 
 
+class HandshakeTimeout(TimeoutError):
+    """The machine has accepted the connection, but its program does not respond."""
+
+
 @dataclass(frozen=True)
 class Endpoint:
     """Where a node listens. `tls` is None for plain HTTP."""
@@ -90,7 +94,10 @@ class Endpoint:
         if self.tls is not None:
             connection.sock.settimeout(max(seconds, handshake_seconds))
             with connection.sock:  # the TLS socket takes over its descriptor
-                connection.sock = self.tls.wrap_socket(connection.sock, server_hostname=self.host)
+                try:
+                    connection.sock = self.tls.wrap_socket(connection.sock, server_hostname=self.host)
+                except TimeoutError as error:
+                    raise HandshakeTimeout(*error.args) from None
         return connection
 
     def probe(self, path: str, seconds: float) -> tuple[int, JsonObject] | None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from coordination.errors import CoordinationError, InvalidInput
 from coordination.http.connection import Connection, ConnectionPolicy
-from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange, reason
+from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, HandshakeTimeout, bearer, exchange, reason
 from coordination.http.events import EventStream, StreamedEvent
 from coordination.http.local_accounts import ForeignPort
 from coordination.http.target import NeedsTls, Target
@@ -36,6 +36,7 @@ MAX_VISITS = 250
 PENDING_LOOKED_AT = 50
 NO_LEADER = 503  # other checks report that
 SPEAKS_TLS = "it needs TLS, and the client has neither the cluster token nor a CA"
+NO_RESPONSE = "it accepts connections but does not respond"
 Progress = Callable[[str], None]
 
 
@@ -99,7 +100,7 @@ class Asker:
             began = time.time()
             status, body = exchange(connection, "GET", path, bearer(target.token))
         except TimeoutError:
-            return NodeReply(ContactOutcome.HANGS, "it accepts connections but does not respond")
+            return NodeReply(ContactOutcome.HANGS, NO_RESPONSE)
         except (*NETWORK_ERRORS, ValueError) as error:
             return NodeReply(ContactOutcome.NOT_A_NODE, plain(error) or type(error).__name__)
         finally:
@@ -114,6 +115,8 @@ class Asker:
 def _connection_failure(error: Exception, seconds: float) -> tuple[ContactOutcome, str]:
     if isinstance(error, ssl.SSLError):
         return ContactOutcome.TLS, plain(reason(error))
+    if isinstance(error, HandshakeTimeout):
+        return ContactOutcome.HANGS, NO_RESPONSE
     if isinstance(error, TimeoutError):
         return ContactOutcome.SILENT, f"no connection within {seconds:g} s"
     why = plain(getattr(error, "strerror", None) or error)

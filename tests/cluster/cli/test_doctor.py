@@ -310,7 +310,8 @@ def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
 def test_frozen_node_is_distinguished_from_a_dead_one(
     cluster: ClusterProcesses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(asking, "ANSWER_SECONDS", 1.5)
+    for name in ("CONNECT_SECONDS", "ANSWER_SECONDS"):  # the first also limits the TLS handshake
+        monkeypatch.setattr(asking, name, 1.5)
     cluster.wait_voters(3)
     follower = cluster.followers()[0]
     try:
