@@ -119,7 +119,7 @@ class Sign(enum.IntEnum):
     IN_STAGE = 7  # the stage that can have written it was still running
     SKIPPED = 8  # it was the last item of an attempt that did not finish, and a later one has gone on with the next
     INEXACT = 9  # it was restored from a snapshot in which it is a `Flaw`
-    INEXACT_READ = 10  # and an attempt has read it. The sign stays if the file is replaced
+    INEXACT_READ = 10  # and an attempt has read it. The sign stays if the file is replaced or deleted
 
 
 class WrittenFile(NamedTuple):

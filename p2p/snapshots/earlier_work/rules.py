@@ -237,13 +237,16 @@ class Attempt:
     # -- files that their snapshot could not capture -------------------------------------------------------------------
 
     def _inexact(self) -> Iterator[WrittenFile]:
-        """Such a file may not match the others, so it spoils the result unless it was replaced before any read."""
+        """Such a file may not match the others, so it spoils the result unless it was replaced before any read. In a
+        gang only a read counts, because each member has a copy, and only one of them may replace it."""
         for old in self.restored:
-            if old.file.sign in INEXACT and old.is_work:
+            if old.file.sign is Sign.INEXACT_READ:
+                yield old.file
+            elif old.file.sign is Sign.INEXACT and old.is_work:
                 if old.was_read:
-                    yield old.file._replace(sign=Sign.INEXACT_READ, attempt=self.number)
-                elif old.file.sign is Sign.INEXACT_READ or old.change is not Change.OTHER:
-                    yield old.file._replace(attempt=self.number)
+                    yield old.file._replace(sign=Sign.INEXACT_READ)
+                elif old.change is not Change.OTHER and self.nodes == 1:
+                    yield old.file
 
     # -- work that was repeated ----------------------------------------------------------------------------------------
 

@@ -105,6 +105,10 @@ class EarlierWork:
             if stamp is not None and entry is not None and stamp.is_file:
                 judged = file._replace(sign=Sign.NONE) if is_excused else file
                 inherited.append(_Inherited(judged, _version(stamp, entry), entry.content[-_DIGEST_BYTES:]))
+            elif file.sign is Sign.INEXACT_READ:  # it has been deleted, but the other files descend from it
+                inherited.append(_Inherited(file, Version(0, 0), b""))
+            elif file.sign is Sign.INEXACT and stamp is not None and stamp.is_file:  # the job has its uploaded version
+                inherited.append(_Inherited(file, _version(stamp, None), b""))
         self._inherited = inherited
         write_new(self._job.folder / FILE, msgpack.packb(inherited))
         for file, _, _ in inherited:
@@ -113,11 +117,8 @@ class EarlierWork:
                 self._reopenings[file.path] = self._watches.reopenings.watch(location)
 
     def _after_ending(self, file: WrittenFile) -> WrittenFile:
-        """A user who retries a job by hand has seen its error, so a file that was written once counts as finished,
-        and an inexact one as accepted."""
+        """A user who retries a job by hand has seen its error, so a file that was written once counts as finished."""
         failure = self._job.spec.failed_attempt(file.attempt)
-        if file.sign in rules.INEXACT and failure is not None and failure.is_retried_by_hand:
-            return file._replace(sign=Sign.NONE)
         if failure is None or file.sign not in (Sign.PENDING, Sign.SKIPPED, *rules.UNFINISHED):
             return file._replace(sign=Sign.NONE) if file.sign is Sign.PENDING else file
         if failure.is_retried_by_hand and not file.is_rewritten:
@@ -154,11 +155,15 @@ class EarlierWork:
         skipped = {old.path for old in attempt.skipped_items}
         for path, old in earlier.items():
             if path in files.listing and path not in written:
-                record[path] = old.file._replace(sign=Sign.SKIPPED if path in skipped else Sign.NONE)
-        record |= {path: fault for path, fault in faults.items() if path in files.listing}
+                sign = Sign.SKIPPED if path in skipped else Sign.NONE
+                record[path] = old.file if old.file.sign is Sign.INEXACT else old.file._replace(sign=sign)
+        record |= {
+            path: file for path, file in faults.items() if path in files.listing or file.sign is Sign.INEXACT_READ
+        }
 
         def precedence(file: WrittenFile) -> tuple[bool, int]:
-            return file.sign not in (Sign.NONE, Sign.PENDING), files.listing[file.path].mtime_ns
+            mtime_ns = files.listing[file.path].mtime_ns if file.path in files.listing else 0
+            return file.sign not in (Sign.NONE, Sign.PENDING), mtime_ns
 
         return sorted(heapq.nlargest(MOST_FILES, record.values(), key=precedence))
 
@@ -380,7 +385,7 @@ def explain_faults(job: SnapshotJob, faults: Sequence[WrittenFile]) -> RestoredF
     if inexact:
         problems.append(
             f"it continued with a copy of {_named(inexact)} that may be incomplete, or older than its other files "
-            "(if its result is right, retry the job to accept it)"
+            "(fetch its result and check it, or rerun the job)"
         )
     if repeated:
         problems.append(

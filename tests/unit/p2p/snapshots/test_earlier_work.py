@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import subprocess
+from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.runner.linux import process_tree
 from p2p.snapshots import writers
+from p2p.snapshots.earlier_work import rules
 from p2p.snapshots.restored import contents_of
 from p2p.snapshots.writers import JobWriters
 from tests.unit.p2p.snapshots.attempt import Attempt, read
@@ -56,7 +59,7 @@ def epochs(steps):
     return ", ".join(steps.replace("{}", str(number)) for number in range(1, 6))
 
 
-def after_error(attempt, /, **failure):
+def after_error(attempt, **failure):
     final = attempt.end()
     attempt.job.spec.earlier_errors = [ERROR | failure]
     return attempt.next_attempt(final.taken)
@@ -377,9 +380,28 @@ def test_inexact_log_does_not_fail_the_job(first):
     assert not verdict(do(after_flawed_snapshot(first, "train.log"), "read train.log, read last.pt, write last.pt 2"))
 
 
-@pytest.mark.parametrize("is_retried_by_hand", [False, True])
-def test_use_of_an_inexact_file_is_remembered_until_a_user_accepts_it(first, is_retried_by_hand):
-    second = do(after_flawed_snapshot(first), "read buffer.bin, write buffer.bin 2, write last.pt 2")
-    third = after_error(second, attempt=2, is_retried_by_hand=is_retried_by_hand)
-    do(third, "read last.pt, write buffer.bin 3, write last.pt 3")
-    assert (INEXACT in verdict(third)) is not is_retried_by_hand
+@pytest.mark.parametrize("then", ["write buffer.bin 2", "delete buffer.bin"])
+def test_read_of_an_inexact_file_is_remembered_by_later_attempts(first, then):
+    second = do(after_flawed_snapshot(first), f"read buffer.bin, {then}, write last.pt 2")
+    third = do(after_stop(second), "read last.pt, write buffer.bin 3, write last.pt 3")
+    assert INEXACT in verdict(third)
+
+
+@pytest.mark.parametrize(("retry", "fails"), [("read buffer.bin, write last.pt 2", True), ("write last.pt 2", False)])
+def test_member_of_a_gang_fails_only_if_it_reads_an_inexact_file(first, retry, fails, monkeypatch):
+    second = do(after_flawed_snapshot(first), retry)
+    monkeypatch.setattr(rules, "Attempt", partial(with_two_nodes, rules.Attempt))
+    assert (INEXACT in verdict(second)) is fails
+
+
+def with_two_nodes(attempt_class, *fields):
+    return replace(attempt_class(*fields), nodes=2)
+
+
+def test_uploaded_version_of_a_file_that_did_not_fit_is_inexact(first):
+    second = after_flawed_snapshot(first)
+    del second.contents.entries[b"declared/out/buffer.bin"]
+    second.watcher.earlier_work.close()
+    second.watch()
+    second.watcher.start_from(second.contents)
+    assert INEXACT in verdict(do(second, "read buffer.bin, write buffer.bin 2, write last.pt 2"))
