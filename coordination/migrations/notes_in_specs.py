@@ -16,8 +16,9 @@ from coordination.queue.arrays import Array, ArrayTable
 from coordination.queue.rows import RunStatement
 
 ARE_MOVED = "EXISTS (SELECT 1 FROM meta WHERE key = 'job_notes')"
-# JSON that has the notes of the job ``j``, before and after the move. It may lack `_IN_MARK`.
-NOTES_OF_J = "coalesce((SELECT body FROM job_notes WHERE seq = j.seq), CAST(j.spec AS TEXT))"
+# An SQL expression for the job with the alias ``j``: JSON whose keys include its notes, before and after the move.
+# It does not serve for the note `uses`, which is nested in a spec.
+NOTES_OR_SPEC = "coalesce((SELECT body FROM job_notes WHERE seq = j.seq), CAST(j.spec AS TEXT))"
 
 _KEYS = (
     "published", "was_stale", "started_under", "spoiled_by", "uncounted", "checkpointed", "resumed", "passed_over",

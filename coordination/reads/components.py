@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.states import FINISHED, IN_PROGRESS
-from coordination.migrations.notes_in_specs import NOTES_OF_J
+from coordination.migrations.notes_in_specs import NOTES_OR_SPEC
 from coordination.queue import specs
 from coordination.queue.components import spec_of
 from coordination.queue.tables import job_notes
 from coordination.queue.tables.snapshots import FOLLOWED, SET_ASIDE
 
 _LANE = "(SELECT requires FROM shapes s WHERE s.shape = j.shape)"
-_WAITED_UNTIL = f"max(token, coalesce({NOTES_OF_J} ->> '$.waited_until', 0))"
+_WAITED_UNTIL = f"max(token, coalesce({NOTES_OR_SPEC} ->> '$.waited_until', 0))"
 _COLUMNS = f"id, seq, state, attempt, token, worker, priority, blockers, {_LANE}, {_WAITED_UNTIL}"
 _JOB = f"SELECT spec, {_COLUMNS} FROM jobs j WHERE id = ?"  # noqa: S608 - constants
 _ARRAY = "SELECT seq, size, template, finished_ms IS NOT NULL, iif(closed, 0, size - made) FROM arrays WHERE id = ?"

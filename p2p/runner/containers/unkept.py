@@ -40,10 +40,12 @@ def report(
     found: dict[str, dict[str, int]] = {"lost": {}, "rescued": {}}
     with suppress(OSError):
         written = sorted(_written(tops, {*kept, *mount_points()}, since_ns), key=lambda pair: -pair[1])
+        room = shutil.disk_usage(folder).free // 3 if makes_copies else 0  # the rest is for the declared outputs
         for place, (path, size) in enumerate(written):
             if rescue and path.split("/")[1] not in SYSTEM and _rescue(path, Path(rescue)):
                 sizes = found["rescued"]
-            elif makes_copies and place < MOST_COPIES and _copy(path, size, Path(folder)):
+            elif size < room and place < MOST_COPIES and _copy(path, Path(folder)):
+                room -= size
                 continue
             else:
                 sizes = found["lost"]
@@ -85,12 +87,10 @@ def mount_points() -> Iterator[str]:
         yield os.fsdecode(_ESCAPE.sub(lambda found: bytes([int(found[1], 8)]), line.split()[4]))
 
 
-def _copy(path: str, size: int, folder: Path) -> bool:
-    """Returns False if that fails. It leaves most of the disk's free space to the job's declared outputs."""
+def _copy(path: str, folder: Path) -> bool:
+    """Returns False if that fails."""
     target = folder / COPIES / path[1:]
     try:
-        if shutil.disk_usage(folder).free < 3 * size:
-            return False
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(path, target)
     except OSError:

@@ -22,13 +22,13 @@ def test_file_that_was_copied_with_its_old_time_is_found(tmp_path):
     assert json.loads((tmp_path / unkept.FILE).read_text())["lost"] == {str(copied): 1}
 
 
-def test_files_are_copied_as_far_as_the_disk_allows(tmp_path, monkeypatch):
+def test_files_are_copied_into_a_third_of_the_free_space(tmp_path, monkeypatch):
     container, folder = tmp_path / "container", tmp_path / "attempt"
     container.mkdir()
     folder.mkdir()
-    (container / "small.pt").write_text("x")
-    (container / "large.pt").write_text("x" * 50)
+    (container / "small.pt").write_text("x" * 20)
+    (container / "large.pt").write_text("x" * 30)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100))
     unkept.report([str(container)], [], 0, rescue="", folder=str(folder), makes_copies=True)
-    assert [path.name for path in (folder / unkept.COPIES).rglob("*.pt")] == ["small.pt"]
-    assert json.loads((folder / unkept.FILE).read_text())["lost"] == {str(container / "large.pt"): 50}
+    assert [path.name for path in (folder / unkept.COPIES).rglob("*.pt")] == ["large.pt"]
+    assert json.loads((folder / unkept.FILE).read_text())["lost"] == {str(container / "small.pt"): 20}
