@@ -61,9 +61,11 @@ def node_with(
     file.parent.mkdir(parents=True, exist_ok=True)
     file.touch(mode=0o600)
     file.write_text(credential)
-    ca = file.with_name("ca.pem")
-    ca.write_text(via.request("GET", "/ca.pem")[1])
-    settings |= {"auth_token_file": str(file), "tls_ca": str(ca)}
+    settings["auth_token_file"] = str(file)
+    if credential != via.token:  # a node with the cluster token derives the CA from it
+        ca = file.with_name("ca.pem")
+        ca.write_text(via.request("GET", "/ca.pem")[1])
+        settings["tls_ca"] = str(ca)
     node = NodeProcess(folder, ["--no-populate", "--peers", via.address, *flags], settings, node_id=name)
     node.token = credential
     return node
