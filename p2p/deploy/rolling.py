@@ -22,12 +22,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination import causes
 from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.raft.quorum import majority
 from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 
+LOST_WITH_RUNNER = frozenset({"runner_lost", "runner_stopped"})  # causes
 MAX_LAG = 256  # entries; while there are writes, a voter is always a few behind
 MAX_SILENCE_SECONDS = 5.0
 POLL_SECONDS = 0.3
@@ -267,26 +269,24 @@ class Roll:
         await host.order("wait_ready", not_pid=look["node_pid"], within=self.wait_seconds)
         while True:
             now = await host.order("look", files=[])
-            missing = self._missing(host, look, now)
+            missing = self._missing(host, now)
             if missing is None:
                 facts = await facts_of(self.pool)
                 if host.plan.node_id in facts.serving and facts.leader is not None:
+                    await _check_no_job_was_lost(host, look, now)
                     return
                 missing = "it has not caught up"
             if time.monotonic() > deadline:
                 raise CommandFailed(f"{host.name}: {missing} within {self.wait_seconds:g} s")
             await asyncio.sleep(POLL_SECONDS)
 
-    def _missing(self, host: FleetHost, before: JsonObject, now: JsonObject) -> str | None:
+    def _missing(self, host: FleetHost, now: JsonObject) -> str | None:
         """Describes what the restarted node still lacks, or returns None. Raises Failed if waiting cannot help."""
         node = now["node"]
         if node is None:
             return "its API does not respond"
         if self.version is not None and node["version"] != self.version:
             raise CommandFailed(f"{host.name}: it is version {node['version']}, not {self.version}")
-        ran = {(job["job"], job["attempt"]): job for job in before["jobs"] if job["state"] != "exited"}
-        if ran and now["runner_pid"] != before["runner_pid"]:
-            raise CommandFailed(f"{host.name}: its runner was replaced, so the jobs that ran there are lost")
         runs = [job for job in now["jobs"] if job["state"] != "exited"]
         adopted = node["peers"].get(host.plan.node_id, {}).get("running_jobs") or 0
         return f"it has adopted {adopted} of its {len(runs)} jobs" if adopted < len(runs) else None
@@ -313,3 +313,31 @@ class Roll:
         except CliError as error:
             return f"it does not come back with the previous release either ({error})"
         return "it runs the previous release again"
+
+
+async def _check_no_job_was_lost(host: FleetHost, before: JsonObject, now: JsonObject) -> None:
+    """Raises Failed if the restart has killed the runner with a job, as it would on the other hosts too.
+
+    A new runner alone proves nothing, because a node replaces an idle one, and a job may have ended meanwhile. The
+    runner lists an attempt until the queue has its result, so one of the two knows how it ended.
+    """
+    if now["runner_pid"] == before["runner_pid"]:
+        return
+    listed = {(job["job"], job["attempt"]): job["reason"] for job in now["jobs"]}
+    for job in before["jobs"]:
+        if job["state"] == "exited":
+            continue
+        key = job["job"], job["attempt"]
+        reasons = {listed[key]} if key in listed else await _reasons_in_queue(host, *key)
+        if reasons & LOST_WITH_RUNNER:
+            raise CommandFailed(f"{host.name}: its runner was lost, and with it the job {job['job']}")
+
+
+async def _reasons_in_queue(host: FleetHost, id: str, attempt: int) -> set[str]:
+    try:
+        record = await host.ask("GET", f"/jobs/{id}")
+    except CommandFailed as error:
+        if error.status == 404:  # `keep` has deleted it
+            return set()
+        raise
+    return {causes.key_of(step["reason"]) for step in record["history"] if step["attempt"] == attempt}

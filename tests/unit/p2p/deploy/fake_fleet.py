@@ -103,6 +103,7 @@ class FakeFleet:
         self.leader: str | None = None
         self.tolerance = TOLERANT
         self.missing: list[Json] = []
+        self.histories: dict[str, list[Json]] = {}  # of jobs, by id
         self.with_gaps: list[str] = []  # the nodes that confine jobs only in part
         self.access: Json = {"version": 0, "records": {}}
         self.users: dict[str, str] = {}  # token: user
@@ -301,6 +302,8 @@ class FakeFleet:
                 return 200, self._status(machine, node)
             case "GET", ["nodes"]:
                 return 200, {"nodes": {name: self._member(name) for name in self.machines}}
+            case "GET", ["jobs", id]:
+                return (200, {"history": self.histories[id]}) if id in self.histories else (404, {})
             case "GET", ["missing-files"]:
                 return 200, {"missing": self.missing, "complete": True}
             case "GET", ["confinement"]:
