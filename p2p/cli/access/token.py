@@ -135,6 +135,7 @@ def _report(response: JsonObject) -> list[str]:
         f"these nodes use the new token: {', '.join(response['nodes'])}",
         f"the old token is valid until {clock(response['old_valid_until'])}; replace any other copies of it",
         "in a fleet, now run `p2pctl fleet up`, which writes the new token to config/token here and on the hosts",
+        "otherwise, put the new token into each node's token file",
     ]
     if missed := ", ".join(response["missed"]):
         advice = "put the new token in their token files before they start, unless the cluster has its own CA"
