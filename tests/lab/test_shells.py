@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import secrets
 from pathlib import Path
 
 import pytest
@@ -22,10 +23,11 @@ def on_terminal(user: Machine, script: str) -> OnTerminal:
 
 
 def ask(screen: OnTerminal, command: str) -> str:
-    """Types a command, and returns the one word that it prints."""
+    """Types a command, and returns the one word that it prints. A mark tells it from the answers that tmux redraws."""
+    mark = secrets.token_hex(3)
     screen.clear()
-    screen.press(f'echo "=$({command})"=\r')
-    return eventually(lambda: re.search(r"=([\w.-]+)=", screen.raw))[1]
+    screen.press(f'echo "{mark}=$({command})"=\r')
+    return eventually(lambda: re.search(rf"{mark}=([\w.-]+)=", screen.raw))[1]
 
 
 def wait_for_prompt(screen: OnTerminal) -> None:
