@@ -32,6 +32,7 @@ COMMANDS_VERSION = 1
 # release. A new command must not be proposed until then.
 LATER: dict[str, tuple[str, ...]] = {
     "DeleteFiles": ("consumers",),
+    "Retry": ("resumes",),
     "RetryMany": ("revives",),
     "Watch": ("has_one_count",),
     "Finish": ("descent",),
@@ -509,7 +510,8 @@ class Cancel:
 @dataclass(frozen=True, slots=True)
 class Retry:
     """Requeues a failed or cancelled job with a fresh set of attempts, or with `rerun` also a completed one. The job
-    drops its outputs, snapshots and logs in the `lost` trees."""
+    drops its outputs, snapshots and logs in the `lost` trees. A completed job starts from the beginning, unless it
+    `resumes` from its newest snapshot."""
 
     at_ms: int
     id: str
@@ -518,6 +520,7 @@ class Retry:
     asked_ms: int = 0
     lost: tuple[str, ...] = ()
     rerun: bool = False
+    resumes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1675,8 +1675,8 @@ class QueueState:
         deleted_files.reset(self._run, self._arrays, row.seq)
         if not command.rerun:
             image_pins.release(self._run, row.seq, row.id)
-        if row.state == S.COMPLETED:  # it starts from the beginning
-            self._snapshots.forget_completed(row.seq)
+        if row.state == S.COMPLETED:
+            self._snapshots.forget_completed(row.seq, keeps_newest=command.resumes)
             rung_table.forget_stop(self._run, row.seq)
             self._run(self._q["leave_checkpoint"], (None, row.seq))
         self._run(self._q["restart_job"], (state.value, blockers, causes.BY_HAND, row.moves + 1, row.seq))

@@ -176,7 +176,7 @@ class Admission:
             for copy in outdated:
                 if copy.state == "completed":
                     with suppress(Refused):  # its job has ended meanwhile
-                        await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True))
+                        await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True, resumes=True))
 
     async def _restart_with_needed(self, job: ComponentJob, component: Component, copies: list[ComponentCopy]) -> None:
         """An attempt that has certainly not started keeps its claim, and waits for the needed component's next one."""

@@ -418,14 +418,15 @@ class SnapshotTable:
             for (attempt,) in attempts:
                 drop_last_of_attempt(run, seq, attempt, LOST)
 
-    def forget_completed(self, seq: int) -> None:
-        """For a completed job that runs again, and so starts from the beginning. The snapshot of the attempt that
-        completed it has not been kept."""
+    def forget_completed(self, seq: int, *, keeps_newest: bool) -> None:
+        """For a completed job that runs again. The files of its snapshots have not been kept, except those of the
+        newest one of a component (`tree_refs`)."""
         last_attempt = "(SELECT attempt FROM jobs WHERE seq = ?1)"
         for table in ("attempt_snapshots", "attempt_trees"):
             self._run(f"DELETE FROM {table} WHERE seq = ?1 AND attempt = {last_attempt}", (seq,))  # noqa: S608
-        for table in ("saved_files", "snapshots", "snapshot_trees"):
-            self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
+        self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))
+        (newest,) = self._run("SELECT coalesce(max(n), 0) FROM snapshots WHERE seq = ?", (seq,)).fetchone()
+        self.drop_up_to(seq, newest - 1 if keeps_newest else newest)
 
     def to_restore(self, seq: int, *, has_checkpoint: bool) -> tuple[Recorded, ...]:
         """The snapshots for the next attempt, the best first. `has_checkpoint`: it gets a ``checkpoint.json``.

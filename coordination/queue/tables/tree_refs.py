@@ -49,13 +49,21 @@ _ID = "coalesce((SELECT id FROM jobs WHERE seq = s.seq), (SELECT id FROM arrays 
 _VERSION = "name || '@' || version"
 _JOB_IS_UNFINISHED = _if_job("finished_ms IS NULL")
 _ARRAY_IS_UNFINISHED = "EXISTS (SELECT 1 FROM arrays WHERE seq = s.seq AND finished_ms IS NULL)"
-_IS_FIRST = "(is_result OR state <> 'completed') AND n = (SELECT max(n) FROM snapshots WHERE seq = s.seq)"
+_IS_NEWEST = "n = (SELECT max(n) FROM snapshots WHERE seq = s.seq)"
+_IS_FIRST = f"(is_result OR state <> 'completed') AND {_IS_NEWEST}"
+_WHOLE_JOB = "(SELECT requires ->> '$.part_of[0]' FROM shapes WHERE shape = jobs.shape)"
+_IS_PART_OF_UNFINISHED_JOB = " OR ".join(
+    f"EXISTS (SELECT 1 FROM {table} AS whole WHERE whole.id = {_WHOLE_JOB} AND whole.finished_ms IS NULL)"  # noqa: S608
+    for table in ("jobs", "arrays")
+)
 # An unfinished job needs its snapshots, and so does a failed one, whose retry may fall back. A cancelled job needs the
-# first and any newer ones, and a completed job its last checkpoints.
+# first and any newer ones, and a completed job its last checkpoints. A completed component needs the first while
+# its job is unfinished, because it resumes if a component that it needs restarts.
 # If the snapshots of a failed job were never ranked, the files of all but the first are already deleted.
 _IS_KEPT = (
     f"finished_ms IS NULL OR (state = 'failed' AND {SET_ASIDE} IS NOT NULL) "
-    f"OR (state = 'cancelled' AND {SET_ASIDE} <> '') OR {_IS_FIRST}"
+    f"OR (state = 'cancelled' AND {SET_ASIDE} <> '') OR {_IS_FIRST} "
+    f"OR ({_IS_NEWEST} AND ({_IS_PART_OF_UNFINISHED_JOB}))"
 )
 _TABLES = (  # the most important first
     _Source(NAME, "files", owner=_VERSION),

@@ -73,9 +73,26 @@ async def test_follower_gets_the_newest_tree_of_each_copy_also_after_it_has_comp
     save(cluster, f"{players}.1", "games", 3, ending=COMPLETED)
     await cluster.exit(f"{players}.1", 0)
     await cluster.change_leader()
-    assert await needed(cluster, 3, 1003) == [3]
     await cluster.run_for(GATHER_MS / 1000)
     assert await told(cluster, learner, "games") == [2, 3]
+
+
+async def test_completed_copy_resumes_from_its_last_files_when_it_restarts_with_the_learner(cluster):
+    learner, players = await started(cluster, LEARNER, component("players", cpus=3, count=2, needs=["learner"]))
+    player = f"{players}.0"
+    save(cluster, player, "games", 1)
+    save(cluster, player, "games", 2, ending=COMPLETED)
+    await cluster.exit(player, 0)
+    assert await needed(cluster, 1, 1001, 2, 1002) == [2, 1002]
+    await cluster.exit(learner, 1)
+    await cluster.run_for(25)
+    assert (cluster.record(player)["state"], cluster.record(player)["attempt"]) == ("running", 2)
+    assert await needed(cluster, 1, 1001, 2, 1002) == [2, 1002]
+
+    save(cluster, player, "games", 3, ending=COMPLETED)
+    await cluster.exit(player, 0)
+    await cluster.exit(learner, 0)
+    assert await needed(cluster, 3, 1003) == [3]
 
 
 async def test_members_of_a_gang_are_followed_together_and_each_follows(cluster):
