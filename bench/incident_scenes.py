@@ -115,7 +115,7 @@ def submit_many(node: NodeProcess, count: int, **job: Any) -> None:
 
 @scene("full-disk", r"\bn3\b", r"disk.*(full|free)|free.*disk")
 def full_disk(stage: Stage) -> Iterator[NodeProcess]:
-    """A finished job's files fill a node's disk."""
+    """A finished job's undeclared files fill a node's disk. They have no other copy, so the node keeps them."""
     cluster = stage.nodes(started=False, queue={"min_free_disk_mb": 16}, work={"keep_folders_disk_share": 1.0})
     disk = cluster["n3"].folder
     disk.mkdir(parents=True)
@@ -123,9 +123,8 @@ def full_disk(stage: Stage) -> Iterator[NodeProcess]:
     assert not why, f"it needs root, to mount a small disk: {why}"
     cluster.start(voters=3)
     free = shutil.disk_usage(disk).free >> 20
-    job = cluster["n1"].submit(
-        command=["sh", "-c", f"head -c {free - 6}M /dev/zero > checkpoint.bin"], requires={"node": "n3"}
-    )
+    script = f"echo 1 > score; head -c {free - 6}M /dev/zero > checkpoint.bin"
+    job = cluster["n1"].submit(command=["sh", "-c", script], outputs=["score"], requires={"node": "n3"})
     cluster["n1"].wait_for(job, "completed", "failed")
     yield cluster["n1"]
 
