@@ -303,8 +303,8 @@ FAULTS: dict[str, Fault] = {
     "a job that runs again keeps its first verdict": Fault(
         "ad125589",
         "coordination/queue/versions/making.py",
-        "WAS_STALE: was_stale or None}",
-        "**({WAS_STALE: True} if was_stale else {})}",
+        "was_stale=was_stale or None)",
+        "**({\"was_stale\": True} if was_stale else {}))",
         "tests/unit/coordination/leader/series/test_triggers.py::test_completed_job_that_runs_again_is_judged_anew",
     ),
     "a loop deletes a state that @new has not used": Fault(
