@@ -91,8 +91,13 @@ def _output(job: LocalJob, size: int) -> Iterator[str]:
 
 
 def _project_texts(job: LocalJob, effort: int) -> Iterator[str]:
-    """The start of the scripts in the command, then of other sources, then of any file. Only sources are read while the
-    job runs, because a read of another file could be taken for the job's resuming from it."""
+    """The start of the scripts in the command, then of other sources, then of any file.
+
+    A read of a restored file would be taken for the job's resuming from it, and trainers also save their settings under
+    the names of sources. So nothing is read while a later attempt runs, and only sources while the first does.
+    """
+    if job.attempt > 1 and not job.ended:
+        return
     scripts = [str(job.cwd / word) for word in " ".join(job.spec.command).split() if word.endswith(SOURCES)]
     files = list(_project_files(job, MOST_ENTRIES * effort))
     sources = [path for path in files if path.endswith(SOURCES)]

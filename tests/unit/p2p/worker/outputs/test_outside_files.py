@@ -198,3 +198,12 @@ def test_encoded_picture_is_not_taken_for_a_path(host: Host) -> None:
     """Resolving a path takes quadratic time, so a notebook with a picture would keep the node busy for minutes."""
     job = host.start(files={"work/plot.py": f"'/9j/{'4AAQ/' * 2_000}', '/data/out'"})
     assert named_paths.find(job, "/home/user", "/tmp", 1).others == ["/data/out"]
+
+
+def test_search_reads_no_file_of_a_running_retry(host: Host) -> None:
+    """A read of a restored file, such as the settings that a trainer has saved, would count as the job's resuming."""
+    job = host.start(files={"work/runs/1/args.yaml": "project: /data/out"})
+    job.attempt = 2
+    assert named_paths.find(job, "/home/user", "/tmp", 1).others == []
+    job.phase = Phase.STORING
+    assert named_paths.find(job, "/home/user", "/tmp", 1).others == ["/data/out"]
