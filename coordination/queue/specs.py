@@ -1,7 +1,7 @@
 """The type of a stored spec, which is the JSON in `NewJob.spec`, and functions that read and change one. Pure.
 
 A spec says what to run. The queue changes one only to fill in what was left open, such as the versions of its inputs.
-What has happened to a job is in `tables.job_notes`.
+The queue's notes about a job's progress are in `tables.job_notes`.
 """
 
 from __future__ import annotations

@@ -307,6 +307,27 @@ FAULTS: dict[str, Fault] = {
         "**({\"was_stale\": True} if was_stale else {}))",
         "tests/unit/coordination/leader/series/test_triggers.py::test_completed_job_that_runs_again_is_judged_anew",
     ),
+    "the node's search counts as a retry's read of its restored files": Fault(
+        "bfb2c1e2",
+        "p2p/worker/outputs/named_paths.py",
+        "if job.attempt > 1 and not job.ended:",
+        "if False:",
+        "tests/unit/p2p/worker/outputs/test_outside_files.py::test_search_reads_no_file_of_a_running_retry",
+    ),
+    "a completed copy starts over when its learner restarts": Fault(
+        "e603b295",
+        "coordination/leader/components/admission.py",
+        "rerun=True, resumes=True",
+        "rerun=True",
+        "tests/unit/coordination/leader/components/test_following.py::test_completed_copy_resumes_from_its_last_files_when_it_restarts_with_the_learner",
+    ),
+    "a job completes after it has resumed from an inexact file": Fault(
+        "f21319a2",
+        "p2p/snapshots/earlier_work/rules.py",
+        ", *self._inexact()]",
+        "]",
+        "tests/unit/p2p/snapshots/test_earlier_work.py::test_inexact_file_fails_the_job_unless_it_is_replaced_unread",
+    ),
     "a loop deletes a state that @new has not used": Fault(
         "18dab05a",
         "coordination/queue/versions/keeping.py",
