@@ -304,7 +304,7 @@ FAULTS: dict[str, Fault] = {
         "ad125589",
         "coordination/queue/versions/making.py",
         "was_stale=was_stale or None)",
-        "**({\"was_stale\": True} if was_stale else {}))",
+        '**({"was_stale": True} if was_stale else {}))',
         "tests/unit/coordination/leader/series/test_triggers.py::test_completed_job_that_runs_again_is_judged_anew",
     ),
     "the node's search counts as a retry's read of its restored files": Fault(
