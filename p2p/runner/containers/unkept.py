@@ -1,7 +1,7 @@
 """Saves the files that a command wrote in the container itself, where they are about to be deleted. Runs in the init.
 
-They may be a model that the user has not declared as an output. They are copied into the attempt's folder, where they stay
-like those of a job without an image (`p2p.worker.outputs.outside_files`).
+They may be a model that the user has not declared as an output. They are copied into the attempt's folder, where they
+stay like those of a job without an image (`p2p.worker.outputs.outside_files`).
 
 The search skips software, caches and mounts, and is bounded by the number of files that have not changed.
 """
