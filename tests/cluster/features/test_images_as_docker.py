@@ -94,6 +94,7 @@ def test_plain_mode_keeps_outputs_in_the_image_and_names_what_it_skips(
     assert record["out"] == "cwd=/workspace home=/root env= arguments= base=baked\n"
     assert fetched(site, record["id"], tmp_path) == {"out/base": "baked", "out/model": "weights \n"}
     warnings = {warning["code"]: warning for warning in record["warning_details"]}
+    assert len(record["warnings"]) == 2
     assert (
         "without the image's ENTRYPOINT '/opt/nvidia/entrypoint.sh' (--image-mode docker"
         in warnings["image"]["message"]

@@ -8,6 +8,7 @@ from pathlib import Path
 import apsw
 import pytest
 
+from coordination.migrations.notes_in_specs import without_notes
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.queue.versions import keeping
@@ -37,6 +38,8 @@ def test_stored_queue_keeps_its_versions_when_it_changes_to_the_present_rules(co
         switch = c.SetKeepRules(stored.now_ms, keeping.NO_RULES.text)
         stored.apply_batch([(stored.applied_index + 1, stored.applied_term, c.encode(switch))])
         after = dump(stored)
+        at = [column[1] for column in connection(stored).execute("PRAGMA table_info(jobs)")].index("spec")
+    assert after["jobs"] == [(*row[:at], without_notes(row[at]), *row[at + 1 :]) for row in before["jobs"]]
     assert (after["files"], after["lineage"]) == (before["files"], before["lineage"])
     assert [row[:2] for row in after["version_facts"]] == [row[:2] for row in before["lineage"]]
 

@@ -73,6 +73,7 @@ async def test_follower_gets_the_newest_tree_of_each_copy_also_after_it_has_comp
     save(cluster, f"{players}.1", "games", 3, ending=COMPLETED)
     await cluster.exit(f"{players}.1", 0)
     await cluster.change_leader()
+    assert await needed(cluster, 3, 1003) == [3, 1003]
     await cluster.run_for(GATHER_MS / 1000)
     assert await told(cluster, learner, "games") == [2, 3]
 
