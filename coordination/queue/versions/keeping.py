@@ -184,6 +184,17 @@ def slowest_reader(run: RunStatement, rules: KeepRules, name: str) -> tuple[int,
     return min(((last_used(run, of, name, rules.former_names), of.key) for of in readers), default=(NO_LIMIT, ""))
 
 
+def held_versions(run: RunStatement, name: str, first: int, last: int) -> list[int]:
+    """The versions in this range that the `keep` of an upload would spare, whatever its number."""
+    rules = rules_in_force(run)
+    query = (
+        "SELECT version FROM files f WHERE name = :name AND version BETWEEN :first AND :last "
+        f"AND (version > :used OR {_is_held(every_tag=False)})"
+    )
+    values = {"name": name, "first": first, "last": last, "used": slowest_reader(run, rules, name)[0]}
+    return [version for (version,) in run(query, values | {"named": _named_versions(run, rules, name)}).fetchall()]
+
+
 def add_holds(run: RunStatement, name: str, version: int, tags: Iterable[str]) -> None:
     for tag in tags:
         run("INSERT OR IGNORE INTO version_holds VALUES (?,?,?)", (name, version, tag))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated, Any, NamedTuple, NotRequired
@@ -53,6 +54,9 @@ class FileVersion(TypedDict):
     times: NotRequired[Annotated[str, says("the encoded modification times of the files; not in a list of names")]]
     made_by: NotRequired[Annotated[Lineage, says("only if a job has made it")]]
     pinned: NotRequired[bool]
+    held: NotRequired[
+        Annotated[bool, says("a pin, a tag, the definition, an unfinished job or a reader of `@new` needs it")]
+    ]
     withdrawn_at: NotRequired[Annotated[float, says("unix seconds; only for a version that a roll-back has withdrawn")]]
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
@@ -280,6 +284,17 @@ class FileReads:
     def is_pinned(self, version: NameVersion) -> bool:
         query = "SELECT 1 FROM version_holds WHERE name = ? AND version = ? AND tag = ?"
         return bool(self._run(query, (version.name, version.version, keeping.PIN)).fetchall())
+
+    def held(self, versions: Iterable[NameVersion]) -> set[tuple[str, int]]:
+        """The names and numbers of those that `keeping` holds. It may also return versions between them."""
+        numbers = defaultdict(list)
+        for version in versions:
+            numbers[version.name].append(version.version)
+        return {
+            (name, number)
+            for name, wanted in numbers.items()
+            for number in keeping.held_versions(self._run, name, min(wanted), max(wanted))
+        }
 
     def roots_of(self, name: str, version: int) -> list[str]:
         """Of one version, or of all for 0. They may be withdrawn."""

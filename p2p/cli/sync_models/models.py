@@ -39,7 +39,7 @@ class Model(NamedTuple):
     size: int
     tags: tuple[str, ...]
     nodes: frozenset[str]
-    is_pinned: bool
+    is_held: bool
 
     @property
     def label(self) -> str:
@@ -73,8 +73,8 @@ def versions_of(client: CliClient, names: Iterable[str]) -> Iterator[list[Model]
 
 def _model(version: JsonObject) -> Model:
     tags, nodes = tuple(version["tags"]), frozenset(version["nodes"])
-    is_pinned = version.get("pinned", False)
-    return Model(version["name"], version["version"], version["root"], version["size"], tags, nodes, is_pinned)
+    is_held = version.get("held", False)
+    return Model(version["name"], version["version"], version["root"], version["size"], tags, nodes, is_held)
 
 
 def _current(client: CliClient, name: str) -> Model:
@@ -221,14 +221,14 @@ def _read(client: CliClient, model: Model, node: str, share: NodeModels, bar: Ba
 
 
 def old_versions(client: CliClient, names: Sequence[str]) -> list[Model]:
-    """The versions that are older than the current one, except those that are pinned, or that ``NAME@TAG`` chooses."""
+    """The versions that are older than the current one, except those that are held, or that ``NAME@TAG`` chooses."""
     old = []
     for versions in versions_of(client, names):
         current = best(versions).version
         later_tags: set[str] = set()
         for version in versions:
             tags = {tag for tag in version.tags if not tag.startswith("job-")}
-            if version.version < current and tags <= later_tags and not version.is_pinned:
+            if version.version < current and tags <= later_tags and not version.is_held:
                 old.append(version)
             later_tags |= tags
     return old

@@ -193,18 +193,22 @@ def test_sync_models_distributes_promoted_models_to_every_node(
     assert sync("--prune", "models/best") == "there are no old versions\n"
 
 
-def test_sync_models_prunes_ancestors_but_no_version_that_a_tag_or_a_pin_chooses(
+def test_sync_models_prunes_ancestors_but_no_version_that_a_tag_a_pin_or_a_running_job_needs(
     running_node: NodeProcess, capfd: pytest.CaptureFixture[str]
 ) -> None:
     script = 'echo $P2P_JOB_ID > "$P2P_OUTPUT_DIR/weights"'
-    for number in range(5):
-        inputs = {"from": "pruned@latest"} if number else {}
+    for number in range(1, 7):
+        inputs = {"from": "pruned@latest"} if number > 1 else {}
         job = running_node.submit(command=["sh", "-c", script], inputs=inputs, publish="pruned")
         running_node.wait_for(job, "completed")
+        if number == 5:
+            reader = running_node.submit(command=["sleep", "600"], inputs=inputs, requires={"cpus": 0.1})
+            running_node.wait_for(reader, "running")
     for words in (["tag", "pruned@1", "baseline"], ["tag", "pruned@2", "baseline"], ["keep", "pruned@3"]):
         assert p2pctl("files", *words, via=running_node).code == 0
     assert sync_models.main(["--prune", "pruned", "--url", running_node.url]) == 0
     assert re.findall(r"^pruned@(\d) +\d", capfd.readouterr().out, re.MULTILINE) == ["4", "1"]
+    assert p2pctl("cancel", reader, via=running_node).code == 0
 
 
 @pytest.mark.parametrize(("source", "taker"), [("n1", "n2"), (HIDDEN, "n1"), ("n2", HIDDEN)])

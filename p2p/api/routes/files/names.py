@@ -177,11 +177,12 @@ async def _page(
 async def shown(node_context: Context, found: list[NameVersion]) -> list[FileVersion]:
     stored_at = {version.root: version.at_ms / 1000 for version in found}
     nodes = await holders(node_context, stored_at)
-    owners, made_by, pinned = await node_context.dispatcher.ask(
+    owners, made_by, pinned, held = await node_context.dispatcher.ask(
         lambda reader: (
             reader.files.users_of({version.name for version in found}),
             reader.files.lineage_of(found),
             set(filter(reader.files.is_pinned, found)),
+            reader.files.held(found),
         )
     )
     rows = [version.as_json(owners.get(version.name), nodes.get(version.root, [])) for version in found]
@@ -190,6 +191,8 @@ async def shown(node_context: Context, found: list[NameVersion]) -> list[FileVer
             row["made_by"] = made_by[version.name, version.version]
         if version in pinned:
             row["pinned"] = True
+        if (version.name, version.version) in held:
+            row["held"] = True
         if (absence := node_context.dispatcher.files.absence(version.root)) is not None:
             row["missing"] = str(absence)
     return rows
