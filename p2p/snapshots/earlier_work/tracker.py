@@ -109,12 +109,15 @@ class EarlierWork:
                 inherited.append(_Inherited(file, Version(0, 0), b""))
             elif file.sign is Sign.INEXACT and stamp is not None and stamp.is_file:  # the job has its uploaded version
                 inherited.append(_Inherited(file, _version(stamp, None), b""))
-        self._inherited = inherited
-        write_new(self._job.folder / FILE, msgpack.packb(inherited))
+        self._remember(inherited)
         for file, _, _ in inherited:
             self._reads[file.path] = self._watches.reads.watch(location := self._places.locate(file.path))
             if file.sign in _OPEN or names.has_rows(file.path):
                 self._reopenings[file.path] = self._watches.reopenings.watch(location)
+
+    def _remember(self, inherited: list[_Inherited]) -> None:
+        write_new(self._job.folder / FILE, msgpack.packb(inherited))
+        self._inherited = inherited
 
     def _after_ending(self, file: WrittenFile) -> WrittenFile:
         """A user who retries a job by hand has seen its error, so a file that was written once counts as finished."""
@@ -147,6 +150,7 @@ class EarlierWork:
             return []
         written, attempt = self._written(files), self._observed(files)
         faults = {file.path: file for file in attempt.faults()}
+        self._remember_inexact_reads({path: file for path, file in faults.items() if file.sign is Sign.INEXACT_READ})
         earlier = {old.path: old for old in attempt.restored}
         newest = heapq.nlargest(MOST_FILES, written, key=lambda path: written[path].mtime_ns)
         own = {path: written[path] for path in (*newest, *(self._activity.open.keys() & written.keys()))}
@@ -166,6 +170,12 @@ class EarlierWork:
             return file.sign not in (Sign.NONE, Sign.PENDING), mtime_ns
 
         return sorted(heapq.nlargest(MOST_FILES, record.values(), key=precedence))
+
+    def _remember_inexact_reads(self, read: Mapping[bytes, WrittenFile]) -> None:
+        """A restart of the node loses the watches, and the file may look replaced by then."""
+        inherited = [old._replace(file=read.get(old.file.path, old.file)) for old in self._inherited]
+        if inherited != self._inherited:
+            self._job.act(self._remember, inherited)
 
     def look(self) -> bool:
         """Call it after each scan. Returns whether a file that was unfinished in the last record is finished now, which
@@ -294,6 +304,8 @@ class EarlierWork:
             else:
                 appended = self._appended(old) if now.size > old.version.size else None
                 change = Change.OTHER if appended is None else Change.APPENDED
+                if old.file.sign is Sign.INEXACT and access is AccessKind.NONE:
+                    was_read = now.inode == self._activity.at_start[path].inode  # a writable memory map causes no event
             yield Restored(old.file, old.version, was_read, change, appended, self._places.is_for_resuming(path))
 
     def _appended(self, old: _Inherited) -> Appended | None:

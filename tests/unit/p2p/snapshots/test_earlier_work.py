@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import mmap
 import subprocess
 from dataclasses import replace
 from functools import partial
@@ -369,11 +370,19 @@ def after_flawed_snapshot(attempt, name="buffer.bin"):
         ("read last.pt, write last.pt 2", True),
         ("read last.pt, write last.pt 2, append buffer.bin 2", True),
         ("read last.pt, write last.pt 2, write buffer.bin 2", False),
+        ("read last.pt, write last.pt 2, write new.bin 2, move new.bin buffer.bin", False),
         ("read last.pt, write last.pt 2, delete buffer.bin", False),
     ],
 )
 def test_inexact_file_fails_the_job_unless_it_is_replaced_unread(first, retry, fails):
     assert (INEXACT in verdict(do(after_flawed_snapshot(first), retry))) is fails
+
+
+def test_inexact_file_that_is_changed_through_a_memory_map_is_not_replaced(first):
+    second = do(after_flawed_snapshot(first), "read last.pt, write last.pt 2")
+    with (second.out / "buffer.bin").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[0] += 1
+    assert INEXACT in verdict(second)
 
 
 def test_inexact_log_does_not_fail_the_job(first):
@@ -385,6 +394,11 @@ def test_read_of_an_inexact_file_is_remembered_by_later_attempts(first, then):
     second = do(after_flawed_snapshot(first), f"read buffer.bin, {then}, write last.pt 2")
     third = do(after_stop(second), "read last.pt, write buffer.bin 3, write last.pt 3")
     assert INEXACT in verdict(third)
+
+
+def test_read_of_an_inexact_file_is_remembered_across_a_restart_of_the_node(first):
+    second = do(after_flawed_snapshot(first), "read buffer.bin, write buffer.bin 2, write last.pt 2, wait 60")
+    assert INEXACT in verdict(do(second, "restart node, write last.pt 3"))
 
 
 @pytest.mark.parametrize(("retry", "fails"), [("read buffer.bin, write last.pt 2", True), ("write last.pt 2", False)])
