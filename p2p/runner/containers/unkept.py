@@ -40,12 +40,11 @@ def report(
     found: dict[str, dict[str, int]] = {"lost": {}, "rescued": {}}
     with suppress(OSError):
         written = sorted(_written(tops, {*kept, *mount_points()}, since_ns), key=lambda pair: -pair[1])
-        room = shutil.disk_usage(folder).free // 3 if makes_copies else 0  # the rest is for the declared outputs
+        reserve = shutil.disk_usage(folder).free * 2 // 3  # for the declared outputs
         for place, (path, size) in enumerate(written):
             if rescue and path.split("/")[1] not in SYSTEM and _rescue(path, Path(rescue)):
                 sizes = found["rescued"]
-            elif size < room and place < MOST_COPIES and _copy(path, Path(folder)):
-                room -= size
+            elif makes_copies and place < MOST_COPIES and _copy(path, Path(folder), needs=size + reserve):
                 continue
             else:
                 sizes = found["lost"]
@@ -87,8 +86,10 @@ def mount_points() -> Iterator[str]:
         yield os.fsdecode(_ESCAPE.sub(lambda found: bytes([int(found[1], 8)]), line.split()[4]))
 
 
-def _copy(path: str, folder: Path) -> bool:
-    """Returns False if that fails."""
+def _copy(path: str, folder: Path, *, needs: int) -> bool:
+    """Returns False if that fails, or if fewer bytes are free than it `needs`. Other jobs may be copying too."""
+    if shutil.disk_usage(folder).free < needs:
+        return False
     target = folder / COPIES / path[1:]
     try:
         target.parent.mkdir(parents=True, exist_ok=True)

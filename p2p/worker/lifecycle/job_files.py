@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
@@ -27,6 +28,7 @@ from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.client import AttemptReport
+from p2p.runner.containers import unkept
 from p2p.snapshots.storing.files import ChangedSinceListing
 from p2p.snapshots.trees import Final, summary
 from p2p.transfer.tree import BadTree
@@ -80,8 +82,10 @@ class AttemptFiles:
         if job.outcome.outputs is not None or not _is_worth_reading(job, report):
             return False
         try:
-            return self.snapshots.has_files(job) or (
-                _result_has_outputs(job, report, None) and self.undeclared.has_any(job)
+            return (
+                self.snapshots.has_files(job)
+                or (_result_has_outputs(job, report, None) and self.undeclared.has_any(job))
+                or bool(job.spec.image and os.path.lexists(job.folder / unkept.COPIES))
             )
         except Exception:  # storing them then fails too, or succeeds
             log.exception("the files of job %s", job.id)

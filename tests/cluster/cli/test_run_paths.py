@@ -94,6 +94,12 @@ def test_files_that_a_job_left_in_its_container_can_be_fetched(site: Site, proje
     assert (tmp_path / "a.txt").read_text() == "a\n"
 
 
+def test_files_in_the_container_of_a_job_without_outputs_are_named(site: Site, project: Path) -> None:
+    script = "mkdir /opt; echo weights > /opt/model.pt"
+    said = site.p2pctl("admin", project, "submit", "--wait", "--image", site.image, "--", "sh", "-c", script)
+    assert "'/opt/model.pt' (to keep such files" in " ".join((said.out + said.err).split())
+
+
 @pytest.mark.parametrize(("role", "has_image"), [("admin", False), ("member", False), ("member", True)])
 def test_stored_path_of_an_earlier_run_leads_into_the_project(
     site: Site, project: Path, role: str, has_image: bool

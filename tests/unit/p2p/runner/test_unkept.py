@@ -28,7 +28,12 @@ def test_files_are_copied_into_a_third_of_the_free_space(tmp_path, monkeypatch):
     folder.mkdir()
     (container / "small.pt").write_text("x" * 20)
     (container / "large.pt").write_text("x" * 30)
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100))
+
+    def disk_usage(path):
+        """Another job copies as much."""
+        return SimpleNamespace(free=180 - 2 * sum(file.stat().st_size for file in folder.rglob("*.pt")))
+
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
     unkept.report([str(container)], [], 0, rescue="", folder=str(folder), makes_copies=True)
     assert [path.name for path in (folder / unkept.COPIES).rglob("*.pt")] == ["large.pt"]
     assert json.loads((folder / unkept.FILE).read_text())["lost"] == {str(container / "small.pt"): 20}
