@@ -319,17 +319,21 @@ async def _check_no_job_was_lost(host: FleetHost, before: JsonObject, now: JsonO
     """Raises Failed if the restart has killed the runner with a job, as it would on the other hosts too.
 
     A new runner alone proves nothing, because a node replaces an idle one, and a job may have ended meanwhile. The
-    runner lists an attempt until the queue has its result, so one of the two knows how it ended.
+    runner lists an attempt until the queue has its result, so one of the two knows how it ended. One that has not
+    exited is being stopped by the new runner.
     """
     if now["runner_pid"] == before["runner_pid"]:
         return
-    listed = {(job["job"], job["attempt"]): job["reason"] for job in now["jobs"]}
+    listed = {(job["job"], job["attempt"]): job for job in now["jobs"]}
     for job in before["jobs"]:
         if job["state"] == "exited":
             continue
         key = job["job"], job["attempt"]
-        reasons = {listed[key]} if key in listed else await _reasons_in_queue(host, *key)
-        if reasons & LOST_WITH_RUNNER:
+        if key in listed:
+            is_lost = listed[key]["state"] != "exited" or listed[key]["reason"] in LOST_WITH_RUNNER
+        else:
+            is_lost = bool(await _reasons_in_queue(host, *key) & LOST_WITH_RUNNER)
+        if is_lost:
             raise CommandFailed(f"{host.name}: its runner was lost, and with it the job {job['job']}")
 
 

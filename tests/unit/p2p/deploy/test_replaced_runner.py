@@ -29,3 +29,13 @@ def test_job_that_has_been_deleted_does_not_stop_the_restart(fleet):
 def test_job_that_is_lost_with_its_runner_stops_the_restart(fleet):
     fleet.histories["short"] = [{"attempt": 1, "reason": "retry: runner_lost"}]
     assert "its runner was lost, and with it the job short" in fleet("restart", code=1)
+
+
+def test_job_that_a_new_runner_is_still_stopping_stops_the_restart(fleet):
+    def lose_runner(host, op):
+        if (host, op) == ("h2", "wait_ready"):
+            fleet.work("h2", "saving")
+
+    fleet.work("h2", "saving")
+    fleet.during = lose_runner
+    assert "its runner was lost, and with it the job saving" in fleet("restart", code=1)
