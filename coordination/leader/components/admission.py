@@ -173,10 +173,11 @@ class Admission:
                 await self._restart_with_needed(job, component, in_progress)
             if component is job.first:  # its completed copies are the job's result
                 continue
+            resumes = bool(component.field.get("followed"))  # only then has a copy taken a snapshot at its end
             for copy in outdated:
                 if copy.state == "completed":
                     with suppress(Refused):  # its job has ended meanwhile
-                        await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True, resumes=True))
+                        await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True, resumes=resumes))
 
     async def _restart_with_needed(self, job: ComponentJob, component: Component, copies: list[ComponentCopy]) -> None:
         """An attempt that has certainly not started keeps its claim, and waits for the needed component's next one."""

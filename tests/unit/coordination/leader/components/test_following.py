@@ -96,6 +96,19 @@ async def test_completed_copy_resumes_from_its_last_files_when_it_restarts_with_
     assert await needed(cluster, 3, 1003) == [3]
 
 
+async def test_completed_copy_that_nobody_follows_starts_over(cluster):
+    """It has taken no snapshot at its end, so its newest one is from the middle of its work."""
+    learner, judge = await started(
+        cluster, component("learner", gpus=1, ports=[9_999]), component("judge", cpus=3, needs=["learner"])
+    )
+    save(cluster, judge, "results", 1)
+    await cluster.exit(judge, 0)
+    await cluster.exit(learner, 1)
+    await cluster.run_for(25)
+    assert (cluster.record(judge)["state"], cluster.record(judge)["attempt"]) == ("running", 2)
+    assert await needed(cluster, 1001) == []
+
+
 async def test_members_of_a_gang_are_followed_together_and_each_follows(cluster):
     learner, players = await started(
         cluster, LEARNER | {"nodes": 2, "requires": {"routes": "ignore", "cpus": 1}}, PLAYERS
