@@ -25,6 +25,20 @@ class Fault(NamedTuple):
 
 FAULTS: dict[str, Fault] = {
     # Safe defaults
+    "a torn replay buffer counts as replaced when it is mapped": Fault(
+        "9f7471c48",
+        "p2p/snapshots/earlier_work/tracker.py",
+        "was_read = now.inode == self._activity.at_start[path].inode",
+        "was_read = False",
+        "tests/unit/p2p/snapshots/test_earlier_work.py::test_inexact_file_that_is_changed_through_a_memory_map_is_not_replaced",
+    ),
+    "a restart of the node forgets that a torn file was read": Fault(
+        "9f7471c48",
+        "p2p/snapshots/earlier_work/tracker.py",
+        "if inherited != self._inherited:",
+        "if False:",
+        "tests/unit/p2p/snapshots/test_earlier_work.py::test_read_of_an_inexact_file_is_remembered_across_a_restart_of_the_node",
+    ),
     "another machine uses plain HTTP": Fault(
         "abbcf0cd1",
         "p2p/api/server/plain_http.py",
