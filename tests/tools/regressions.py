@@ -331,7 +331,7 @@ FAULTS: dict[str, Fault] = {
     "a completed copy starts over when its learner restarts": Fault(
         "e603b295",
         "coordination/leader/components/admission.py",
-        "rerun=True, resumes=True",
+        "rerun=True, resumes=resumes",
         "rerun=True",
         "tests/unit/coordination/leader/components/test_following.py::test_completed_copy_resumes_from_its_last_files_when_it_restarts_with_the_learner",
     ),
