@@ -1,7 +1,8 @@
 """Release 0.6.0 and earlier ones keep the notes about a job (`coordination.queue.tables.job_notes`) in its spec.
 
 A voter of 0.6.0 may be sent a copy of this queue, so the notes stay there until all voters are upgraded. The entry that
-starts the present rules for versions then moves them to their table.
+starts the present rules for versions then moves them to their table. It is a single entry, so that no reader sees a
+queue that is half converted. The pause stops no running job.
 """
 
 from __future__ import annotations
