@@ -29,7 +29,11 @@ DATA = (
     "jobs_file.json",
 )
 # Both folders may be shared with other programs, so only these names are deleted.
-USER_DATA = ("files", "jobs", "jobs.earlier*", "setup", "uv-cache", "runner", "gpus.db*", "alerts.json")
+USER_DATA = (
+    *("files", "jobs", "jobs.earlier*", "setup", "uv-cache", "runner", "gpus.db*", "alerts.json"),
+    # These are in the storage folder, if the node has one.
+    *("homes", "home-[0-9]*", "uv-cache-[0-9]*", "hf-cache", "image-files", "image-drafts", "private-images"),
+)
 LOGS = ("p2p.log*", "coordination.log*", "work_queue.log*")
 LINKS = (
     "jobs",

@@ -13,7 +13,10 @@ import pytest
 
 from p2p.deploy import join
 from p2p.deploy.onhost import node_client
+from p2p.features.containers import exports, private_images
 from p2p.filestore.storing import job_storage
+from p2p.worker.confinement import site
+from p2p.worker.inputs import hub_caches
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 QUEUE = (
@@ -124,6 +127,16 @@ def test_erase_deletes_only_the_files_of_the_node(fleet: FakeFleet) -> None:
     assert "p2pctl fleet remove h3 --erase" in fleet("remove", "h3") and storage.exists()
     assert "h3: deleted the stored files" in fleet("remove", "h3", "--erase")
     assert (files_in(data), files_in(logs), storage.exists()) == (["notes"], ["other.log"], False)
+
+
+def test_erase_deletes_homes_and_caches_that_are_in_the_data_folder(fleet: FakeFleet) -> None:
+    """A node that finds no other place for its job folders keeps these there too."""
+    data = fill(fleet, "h3")
+    for name in (site.HOMES, hub_caches.FOLDER, exports.FOLDER, exports.DRAFTS, private_images.FOLDER, "home-1001"):
+        (data / name).mkdir()
+        (data / name / "file").touch()
+    assert "h3: deleted the stored files" in fleet("remove", "h3", "--erase")
+    assert files_in(data) == []
 
 
 def test_erase_keeps_files_after_an_incomplete_hand_over(fleet: FakeFleet) -> None:
