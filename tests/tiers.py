@@ -43,7 +43,7 @@ PARTS = {
     "slurm": "a real Slurm",
     "kubernetes": "a real Kubernetes control plane",
     "cpython": "CPython's tests of sockets, processes and files, confined and unconfined",
-    "qemu": "a member's jobs on Debian's real Linux 6.1, in a virtual machine",
+    "qemu": "a member's jobs on Debian's real Linux 6.1, and AppArmor on 6.12, in a virtual machine",
     "hosts": "in the lab: guides and features that CI tests on one machine, repeated on separate hosts",
     "churn": "in the lab: machines are replaced at a fixed pace",
     "unattended": "in the lab: a self-play fleet gets a new definition, loses its leader, and stalls in five ways",

@@ -1,7 +1,7 @@
 -- The queue's tables. Only coordination/queue/state_machine.py writes them, one journal entry at a time.
 -- Times are unix milliseconds; `seq` is the order of submission and is never reused.
 -- A change here is a new version (`state_machine.SCHEMA_VERSION`) and a step in coordination/migrations/queue_file.sql.
--- New columns go to the end.
+-- New columns go to the end. A new table needs no new version: it goes into the section `also` of that file.
 
 CREATE TABLE meta (key TEXT PRIMARY KEY, value) WITHOUT ROWID;
 

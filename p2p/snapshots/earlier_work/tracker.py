@@ -70,7 +70,8 @@ class _Inherited(NamedTuple):
 
 class EarlierWork:
     """For one attempt. A service and a session have no result, so they are not judged. Neither are followed folders,
-    which have rules of their own. After a restart of the node, reads are unknown."""
+    which have rules of their own. After a restart of the node, reads are unknown, except the recorded ones of inexact
+    files."""
 
     def __init__(self, activity: FileActivity, watches: Watches) -> None:
         self._activity, self._places, self._job = activity, activity.places, activity.places.job
