@@ -67,9 +67,10 @@ class Federation:
     steps: int
 
     def allow(self, steps):
+        """The file is hidden, because `run` would take another new file in the member's home for a lost result."""
         for host in self.run.lab.machines:
             if host.is_on:
-                host.run(f"cd {home_of_member(host)} 2> /dev/null || exit 0; echo {steps} > {self.run.name}")
+                host.run(f"cd {home_of_member(host)} 2> /dev/null || exit 0; echo {steps} > .{self.run.name}")
 
     def steps_of_clients(self):
         """For each client, the numbers of finished steps that its newest attempt has seen."""
@@ -93,7 +94,7 @@ class Federation:
 def federation(lab, name, requirements, steps, components, files):
     """The server starts on ``hidden``, the clients on ``box-2`` and ``box-3``, and a driver beside a client."""
     packages.download(*requirements)
-    job = {"cpus": 1, "env": {"STEPS": str(steps), "ALLOWANCE": name, **OFFLINE}, "components": components}
+    job = {"cpus": 1, "env": {"STEPS": str(steps), "ALLOWANCE": f".{name}", **OFFLINE}, "components": components}
     files = {**files, "requirements.txt": "\n".join(requirements), "p2p.yaml": yaml.safe_dump(job, sort_keys=False)}
     lab.laptop.run("p2pctl nodes cordon box-1")
     try:
