@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from coordination import event_log
 from coordination.queue import database, pruning
+from coordination.queue.history import intervals, moments, subjects
 from coordination.queue.tables import audit
 from p2p.filestore import node_files
 from p2p.raft.storage import disk as journal
@@ -49,6 +50,9 @@ BOUNDS = {
     "table keys, rows": pruning.MAX_KEYS,
     "table minutes, minutes": pruning.KEPT_MINUTES,
     "table audit, rows": 2 * audit.KEPT,
+    # The simulated year checks these two limits for each subject.
+    "table history_steps, rows": sum(subjects.MOST.values()) * sum(tier.most_steps for tier in intervals.TIERS),
+    "table history_moments, rows": subjects.MOST[subjects.NAME] * moments.MOST[moments.PUBLICATION],
 }
 
 
