@@ -16,6 +16,7 @@ NAME = "p2p-door"
 _SCRIPT = f': {NAME}; exec 3<&0; while read -r line <&3; do eval "$line" <&3; done &'
 SIGNATURE = f"sh -c : {NAME};"  # the start of its command line
 # What the door runs for one request. It receives the new process's standard input, and a file with the rest.
+# A job that runs as another user may have no access to its own log.
 STARTER = """
 import json, os, signal, socket
 _, (stdin, order), _, _ = socket.recv_fds(socket.socket(fileno=0), 1, 2)
@@ -23,7 +24,7 @@ argv, env, log = json.loads(os.pread(order, os.fstat(order).st_size, 0))
 if not os.fork():
     os.setsid()
     os.dup2(stdin, 0)
-    if os.path.isfile(log):
+    if os.path.isfile(log) and os.access(log, os.W_OK):
         os.dup2(os.open(log, os.O_WRONLY | os.O_APPEND), 2)
     for descriptor in (3, stdin, order):
         os.close(descriptor)
