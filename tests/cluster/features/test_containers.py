@@ -287,7 +287,7 @@ def test_credential_works_for_an_account_of_the_container(site: Site) -> None:
 
     statuses = [as_user(uid, status) for uid in (SOMEBODY, NOBODY)]
     site.p2pctl("cancel", job)
-    site.ended(job)
+    wait_until(lambda: not site.engine.containers())
     assert (masked, statuses) == ("***", [200, 401])
 
 
