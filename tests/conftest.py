@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import inspect
+import os
 import signal
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -27,6 +28,7 @@ from tests.support.steady import steady_clock
 pytest_plugins = ("tests.tiers", "tests.scheduling", "tests.sharding", "tests.reporting")
 NodeProcess.fork = True
 bypass_pyenv_shims()
+os.environ["HF_HUB_ETAG_TIMEOUT"] = str(int(HUNG))  # load can exceed the default, and a machine's own may overflow
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # inherited from a shell that started pytest with &
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

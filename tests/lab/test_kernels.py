@@ -27,6 +27,8 @@ class Numbers(torch.utils.data.IterableDataset):
 busy = [subprocess.Popen(["sh", "-c", "while :; do :; done"]) for _ in range(int(sys.argv[2]))]
 loader = torch.utils.data.DataLoader(Numbers(), batch_size=2, num_workers=4)
 print("epochs:", sum(sum(batch.sum() for batch in loader) == 800 for _ in range(int(sys.argv[1]))).item())
+for process in busy:
+    process.kill()
 """
 RESUME = """
 mkdir -p out/$RANK

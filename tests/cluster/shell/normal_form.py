@@ -23,7 +23,8 @@ VARYING = (
     (r"(?<![\d.])\d{13}(?![\d.])", "<milliseconds>"),
     (r"""((_runtime|_time|_per_second)['"]: )'?[\d.e+-]+'?""", r"\1<speed>"),
 )
-JOB_TAGS = re.compile(r"""INSERT INTO "tags" VALUES\('p2p\.""")  # docs/guides/trackers.md
+# See docs/guides/trackers.md. In a shell, MLflow finds the commit only with a recent git.
+JOB_TAGS = re.compile(r"""INSERT INTO "tags" VALUES\('(p2p|mlflow\.source\.git)\.""")
 
 
 class NormalForm:

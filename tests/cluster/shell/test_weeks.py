@@ -83,7 +83,7 @@ WEEKS = {
             Day("train.py", result="*/model.txt"),
             Day("train.py steps=0 model=outputs/*/*/model.txt", continues=0),
             Day("train.py --multirun rate=0.2,0.3", result="*/model.txt"),
-            Day("train.py model=outputs/*/*/model.txt", result="*/model.txt", continues=0),
+            Day("train.py model=multirun/*/*/0/model.txt", result="*/model.txt", continues=2),
         ],
     ),
     "optuna": Week(
