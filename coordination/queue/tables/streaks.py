@@ -32,6 +32,7 @@ from coordination.queue.tables import verdicts
 KIND, SERIES, SCHEDULE, LOOP = "kind", "series", "schedule", "loop"  # the types of rows
 _ROW = "WHERE type = ? AND name = ?"
 _CAUSE = "SELECT id, coalesce(worker, ''), substr(coalesce(error, reason, ''), -1500) FROM jobs "
+_KEY_OF_ARRAY = "SELECT (SELECT unique_key FROM arrays WHERE id = ?)"
 NO_OUTPUTS = "it wrote nothing to $P2P_OUTPUT_DIR"
 
 
@@ -166,6 +167,8 @@ class Streaks:
     def _job_of_loop_ended(self, group: str, job: Ended) -> None:
         """An iteration ends with its last job. If that is cancelled for a dependency, the cause is the dependency's."""
         id, key, reason = self._run("SELECT id, unique_key, reason FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0]
+        if key is None and job.state == JobState.FAILED and self._has_one_count:  # a member has its array's key
+            ((key,),) = self._run(_KEY_OF_ARRAY, (id.partition(".")[0],)).fetchall()
         if key is None or not key.startswith(f"{group}/"):
             return  # a user's job in the same group
         if not key.endswith("/last"):

@@ -204,6 +204,16 @@ async def test_schedule_that_stays_due_is_reported_once_the_leader_had_time_to_r
     assert await alerts(fleet) == {}
 
 
+async def test_alert_of_a_loop_has_the_error_of_its_newest_failed_array(fleet):
+    await fleet.define(LOOP.replace("{jobs:", "{on_failure: pause, jobs:").replace("[./play]", "[./play], array: 2"))
+    for _ in range(3):
+        await fleet.populator.populate(force=True)
+        for id in fleet.ids("command"):
+            fail(fleet, id)
+        await fleet.populate()
+    assert f"with: KeyError: 'lr'. Read it: p2pctl logs {id}" in (await alerts(fleet))["loop_failing:main"]
+
+
 async def test_paused_loop_is_reported_and_repeated_failures_name_the_job_at_fault(fleet):
     await fleet.define(LOOP.replace("{jobs:", "{on_failure: pause, jobs:"))
     for _ in range(3):
