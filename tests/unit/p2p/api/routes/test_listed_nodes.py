@@ -27,7 +27,7 @@ async def test_listing_waits_briefly_for_the_reports_of_new_files(monkeypatch, a
     monkeypatch.setattr(outputs, "time", SimpleNamespace(time=lambda: NOW))
     monkeypatch.setattr(outputs, "asyncio", SimpleNamespace(sleep=AsyncMock()))
     node = Mock()
-    node.dispatcher.ask = AsyncMock(return_value=({}, {}, set()))  # no owner, lineage or pin
+    node.dispatcher.ask = AsyncMock(return_value=({}, {}, set(), set()))  # no owner, lineage, pin or hold
     node.files.settings.copies = 2
     node.files.others.return_value = others
     node.files.leader.holders = AsyncMock(side_effect=[{"root": nodes} for nodes in reports])
