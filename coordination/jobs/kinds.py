@@ -400,7 +400,7 @@ class Kinds:
         kinds = copy(self)
         changed = {name: self.by_name[name].model_copy(update={"keep": keep}) for name, keep in keeps.items()}
         kinds.by_name = self.by_name | changed
-        kinds.raised_keeps = dict(keeps)
+        kinds.raised_keeps = {**self.raised_keeps, **keeps}
         return kinds
 
     def program_for(self, name: str, job: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -119,7 +119,7 @@ class DefinitionApplier:
         """A definition of the history, with its folders. Raises Refused (404) and InvalidInput."""
         applied = past_definitions.find(await self._definitions.versions(), version)
         kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
-        return kinds.with_folders(applied.folders)
+        return kinds.with_folders(applied.folders).with_keeps(applied.raised_keeps)
 
     async def return_to_files(self, *, dry_run: bool, replace: bool = True, may_delete: bool = False) -> DefinitionPlan:
         """Puts the leader's file in force as it is now."""

@@ -164,6 +164,17 @@ async def test_smaller_keep_that_deletes_nothing_now_is_accepted(fleet):
     assert (await fleet.define(playing(2), replace=True))["warnings"] == []
 
 
+async def test_revert_to_an_earlier_revert_has_the_keep_that_was_in_force_then(fleet):
+    await fleet.define(playing(2))
+    await fleet.define(playing(9, "./other"))
+    await fleet.revert(1)
+    await fleet.define(playing(1, "./third"))
+    await fleet.revert(3)
+    await fleet.elect()
+    await play(fleet, *"abcd")
+    assert fleet.versions("uploads") == [1, 2, 3, 4]
+
+
 async def test_revert_never_lowers_keep_also_under_a_new_leader(fleet):
     await fleet.define(playing(2))
     await fleet.define(playing(9, "./other"))
