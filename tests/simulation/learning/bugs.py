@@ -43,8 +43,8 @@ def chooses_again(run, seq, given, now_ms, used, real=choosing.choose):
     return real(run, seq, {key: given[key] for key in ("name", "version", "choice")}, now_ms, used)
 
 
-def uses_trigger_when_stale(run, kind, mark, *, was_stale, real=series.note_completed):
-    real(run, kind, mark, was_stale=False)
+def uses_trigger_when_stale(run, kind, mark, notes, real=series.note_completed):
+    real(run, kind, mark, notes | {"was_stale": False})
 
 
 def ignores_newer_versions(*args, real=making._why_stale):
@@ -108,8 +108,8 @@ def moves_without_hold(*args, real=following.move):
         return real(*args)
 
 
-def keeps_snapshots(run, seq, real=serving.start_afresh):
-    return real(lambda query, values: None if query.startswith("DELETE FROM snap") else run(query, values), seq)
+def keeps_snapshots(run, *args, real=serving.start_afresh):
+    return real(lambda query, values: None if query.startswith("DELETE FROM snap") else run(query, values), *args)
 
 
 async def never_pauses(self, spec):
