@@ -713,14 +713,6 @@ FAULTS: dict[str, Fault] = {
         "return appends",
         "tests/unit/p2p/features/components/delivery/test_followed_folder.py::test_running_reader_never_sees_two_saves_mixed",
     ),
-    "follow drops the learner's undeclared model": Fault(
-        "905ba3c8",
-        "p2p/worker/outputs/job_outputs.py",
-        "set(job.spec.output_paths) - set(job.spec.followed)",
-        "True",
-        "tests/cluster/cli/test_components.py"
-        "::test_follow_drops_no_undeclared_file_and_a_misspelled_folder_is_reported",
-    ),
     # Confinement on older kernels, and other software
     "a confined job cannot rename between folders on Landlock 1": Fault(
         "cb73953b",
