@@ -1252,7 +1252,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/attempts/hangs.py",
         "renews=ruling.renews or restart.renews",
         "renews=ruling.renews",
-        "tests/unit/coordination/leader/attempts/test_hangs.py::test_restart_is_followed_by_an_attempt_although_the_resume_check_fails_later",
+        "tests/unit/coordination/leader/attempts/test_hangs.py::test_restart_is_followed_by_an_attempt_whatever_the_worker_reports_later",
     ),
     "a job that waits for a server through a library is restarted": Fault(
         "5420e263",

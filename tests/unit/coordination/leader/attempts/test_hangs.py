@@ -134,14 +134,11 @@ async def test_last_attempt_is_restarted_once_it_has_saved_new_work(leader: Lead
     assert (record["state"], record["failed_attempts"]) == ("pending", 0)
 
 
-async def test_restart_is_followed_by_an_attempt_although_the_resume_check_fails_later(
-    leader: LeaderWithWorkers,
-) -> None:
+async def test_restart_is_followed_by_an_attempt_whatever_the_worker_reports_later(leader: LeaderWithWorkers) -> None:
     await start_last_attempt_of_run(leader)
     save(leader)
     assert (await report(leader, "n1")).restart
-    leader.apply(c.KeepResumeChecks(leader.clock.now, (c.ResumeCheck("a", 3, False, "'last.pt'", "", 1, ""),)))
-    assert (await finish(leader, "n1"))["state"] == "pending"
+    assert (await finish(leader, "n1", "timeout"))["state"] == "pending"
 
 
 async def test_job_at_the_crash_limit_is_not_killed(leader: LeaderWithWorkers) -> None:
