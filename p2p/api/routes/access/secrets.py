@@ -123,7 +123,7 @@ async def delete(request: web.Request, body: Nothing) -> Json[DeletedSecret]:
     example={"pool": "rented"},
     query=(SHARED, USER),
     problems=(404, 409),
-    beyond={"(body)": "it has either pool or node", **ONE_OWNER},
+    beyond={"(body)": "it has either pool or node", "name": "it is a valid name for a secret", **ONE_OWNER},
 )
 async def release(request: web.Request, body: ReleaseChange) -> Json[SecretRelease]:
     """Lets the untrusted machines of a pool, or an invited one, run the jobs that need these secrets, or withdraws

@@ -51,6 +51,7 @@ CURSOR = integer(
 MOST_BYTES = 1 << 60
 _NAME = Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"})
 Tags = Annotated[list[Annotated[ShortWord, AfterValidator(choices.check_tag)]], Field(max_length=20)]
+TAG_RULE = "no tag can be read as a version's number, a window or `latest`"
 EXAMPLE = {"name": "models/best", "root": "5f" * 32, "size": 48_000_000, "files": 3, "kind": "model"}
 
 
@@ -212,7 +213,7 @@ async def missing(request: web.Request) -> Json[MissingFileList]:
 
 
 @routes.post("/files", Policy(MEMBER))
-@operation("putFiles", fresh(), body=NewFiles, example=EXAMPLE, problems=(409,))
+@operation("putFiles", fresh(), body=NewFiles, example=EXAMPLE, problems=(409,), beyond={"tags": TAG_RULE})
 async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     """Registers an uploaded tree as the newest version of a name, unless it already is. That version then gains the
     `tags`, and keeps its `kind` and `copies` unless they are given. A name belongs to the user

@@ -18,7 +18,7 @@ from coordination.queue.versions.rolling_back import RollBackPlan
 from coordination.reads.files.names import FileVersion
 from coordination.responses import AsOf, says
 from p2p.api.routes.files.job_space import Freed, free_trees
-from p2p.api.routes.files.names import READ_NAME, Tags, acting, find_version, shown, wanted_version
+from p2p.api.routes.files.names import READ_NAME, TAG_RULE, Tags, acting, find_version, shown, wanted_version
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context, idempotency_key
@@ -104,7 +104,15 @@ async def roll_back(request: web.Request, body: Target) -> Json[RolledBack]:
 
 
 @routes.post("/files/{name:.+}/tags", Policy(MEMBER))
-@operation("tagFiles", fresh(), body=Marks, example={"add": ["promoted"]}, path=READ_NAME, problems=(404, 409))
+@operation(
+    "tagFiles",
+    fresh(),
+    body=Marks,
+    example={"add": ["promoted"]},
+    path=READ_NAME,
+    problems=(404, 409),
+    beyond={"add": TAG_RULE},
+)
 async def mark(request: web.Request, body: Marks) -> Json[MarkedVersion]:
     """Changes the tags of a version, or its pin. Both keep it from being deleted automatically. Without `@`, it is the
     newest version."""
