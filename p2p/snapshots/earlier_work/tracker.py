@@ -117,7 +117,8 @@ class EarlierWork:
                 self._reopenings[file.path] = self._watches.reopenings.watch(location)
 
     def _remember(self, inherited: list[_Inherited]) -> None:
-        write_new(self._job.folder / FILE, msgpack.packb(inherited))
+        write_new(draft := self._job.folder / f".{FILE}", msgpack.packb(inherited))
+        draft.replace(self._job.folder / FILE)  # a crash or a full disk must not lose the earlier record
         self._inherited = inherited
 
     def _after_ending(self, file: WrittenFile) -> WrittenFile:
