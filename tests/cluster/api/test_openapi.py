@@ -40,7 +40,7 @@ def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodePr
 
 
 def schemathesis(node: NodeProcess, folder: Path, seed: int) -> subprocess.CompletedProcess[str]:
-    """Run schemathesis with all checks, in a separate folder because it leaves files behind."""
+    """Run schemathesis in a separate folder, because it leaves files behind. All checks are on by default."""
     config = (ROOT / "schemathesis.toml").read_text()
     if node.token:
         config += f'\n[auth.openapi.bearer]\nbearer = "{node.token}"\n'
@@ -51,7 +51,7 @@ def schemathesis(node: NodeProcess, folder: Path, seed: int) -> subprocess.Compl
     run = [
         str(Path(sys.executable).with_name("schemathesis")),
         *("--no-color", "--config-file", "schemathesis.toml", "run", f"{node.url}/openapi.json"),
-        *("--checks", "all", "--max-examples", str(examples), "--seed", str(seed), "--continue-on-failure"),
+        *("--max-examples", str(examples), "--seed", str(seed), "--continue-on-failure"),
         *("--generation-database", "none", "--phases", phases),
     ]
     return subprocess.run(
