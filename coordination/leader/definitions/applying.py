@@ -117,9 +117,7 @@ class DefinitionApplier:
 
     async def stored(self, version: int) -> Kinds:
         """A definition of the history, with its folders. Raises Refused (404) and InvalidInput."""
-        applied = past_definitions.find(await self._definitions.versions(), version)
-        kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
-        return kinds.with_folders(applied.folders).with_keeps(applied.raised_keeps)
+        return await self._definitions.kinds_of(past_definitions.find(await self._definitions.versions(), version))
 
     async def return_to_files(self, *, dry_run: bool, replace: bool = True, may_delete: bool = False) -> DefinitionPlan:
         """Puts the leader's file in force as it is now."""

@@ -65,6 +65,11 @@ class Definitions:
         """The last applied definitions, newest first."""
         return await self._leader.ask(lambda reader: versions_in(reader.access.of_kind(DEFINITION)))
 
+    async def kinds_of(self, applied: Applied) -> Kinds:
+        """A stored definition as it was in force. Raises InvalidInput."""
+        kinds = await self._validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
+        return kinds.with_folders(applied.folders).with_keeps(applied.raised_keeps)
+
     async def store(self, applied: Applied | None, kinds: Kinds) -> None:
         """Journals a definition, or with None the return to the files. Raises Refused and OutcomeUnknown."""
         body = self._body
@@ -97,11 +102,10 @@ class Definitions:
     async def _parse(self, applied: Applied) -> tuple[Kinds, str]:
         """A node that cannot read the definition must still be able to lead, but not with the kinds of its file."""
         try:
-            kinds = await self._validator.run(partial(Kinds.parse, applied.text, is_accepted=True))
+            return await self.kinds_of(applied), ""
         except InvalidInput as error:
             log.error("the applied definition cannot be read: %s", error)
             return Kinds({}, {}), str(error)
-        return kinds.with_folders(applied.folders).with_keeps(applied.raised_keeps), ""
 
     def _use(self, kinds: Kinds) -> None:
         self._leader.kinds = kinds
