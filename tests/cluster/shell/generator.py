@@ -221,8 +221,9 @@ class _Draw:
         return self._call("write_keeping_time", self._existing(FILE), self._text())
 
     def write_same_content(self) -> list[str]:
+        """A long file gets a new content, which a survey must not take for the old one."""
         content = self._entries[path := self._existing(FILE)].content
-        return self._call("write", path, content)
+        return self._call("write", path, content.removeprefix(operations.DIGEST))
 
     def append(self) -> list[str]:
         return self._call("append", self._readable() if self._adds_ignored else self._existing(FILE), self._text())

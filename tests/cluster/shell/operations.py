@@ -26,7 +26,8 @@ ANSWERS = ".p2pignore"
 MODELS = f"{CODE}/ckpts"
 FILE, LINK, FOLDER = "file", "link", "folder"
 CLOCK_REALTIME_COARSE = 5
-SHORT_BYTES = 200  # a longer content is represented by its digest
+SHORT_BYTES = 200  # a longer content is represented by its digest, after `DIGEST`
+DIGEST = "sha256:"
 
 
 class Entry(NamedTuple):
@@ -55,8 +56,9 @@ def _entry(path):
         return Entry(FOLDER, mode, "", status.st_mtime_ns)
     with open(path, "rb") as file:
         data = file.read()
-    content = data.decode(errors="backslashreplace") if len(data) <= SHORT_BYTES else hashlib.sha256(data).hexdigest()
-    return Entry(FILE, mode, content, status.st_mtime_ns)
+    if len(data) > SHORT_BYTES:
+        return Entry(FILE, mode, DIGEST + hashlib.sha256(data).hexdigest(), status.st_mtime_ns)
+    return Entry(FILE, mode, data.decode(errors="backslashreplace"), status.st_mtime_ns)
 
 
 def is_program_data(path):
