@@ -14,6 +14,8 @@ from typing import Any, NamedTuple
 
 from config.atomic_files import write_atomically
 from p2p.system import state_folder
+from p2p.transfer.content import hash_file
+from p2p.transfer.tree import Entry
 
 MOST_RESULTS, MOST_FORMER = 1_000, 10_000
 FOLDER = -1  # as the size of a folder, which counts only while it is empty
@@ -31,6 +33,13 @@ class Brought(NamedTuple):
     is_apart: bool = False  # it is in a run's own folder, and not where the program wrote it
 
 
+class _Content(NamedTuple):
+    """The digest of a file as it was brought back, and the last ctime at which it was seen to have that content."""
+
+    digest: str
+    ctime_ns: int
+
+
 class ProjectLedger:
     """Paths are relative to the project's `top`, with slashes. `files` are those that jobs have created, and `changed`
     the user's own files that they have changed. `moved` are the versions that later runs have displaced, by their
@@ -40,7 +49,8 @@ class ProjectLedger:
     `attempt_folders` has, by job, the paths at which it saw its folder on the node.
     `with_components` has the ids of the jobs that have components, by number, in the order of their return.
 
-    `files` are stored in one file, and the rest in a second one, which may be missing."""
+    `files` are stored in one file, and the rest in a second one, which may be missing. A file without a stored digest,
+    such as one that 0.6.0 has brought back, is judged by its size and time alone."""
 
     def __init__(self, top: Path) -> None:
         self.top = top
@@ -65,6 +75,7 @@ class ProjectLedger:
         self.results: list[str] = rest.get("results", [])
         self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
         self.with_components: dict[str, str] = rest.get("with_components", {})
+        self._contents = {path: _Content(*row) for path, row in rest.get("contents", {}).items()}
 
     def is_unchanged(self, path: str) -> bool:
         """Whether a listed file is still as it was brought back."""
@@ -73,8 +84,19 @@ class ProjectLedger:
             status = (self.top / path).lstat()
             if stat.S_ISDIR(status.st_mode):
                 return brought.size == FOLDER and not any((self.top / path).iterdir())
-            return (status.st_size, status.st_mtime_ns) == brought[:2]
+            return (status.st_size, status.st_mtime_ns) == brought[:2] and self._has_its_content(path, status)
         return False
+
+    def _has_its_content(self, path: str, status: os.stat_result) -> bool:
+        """An edit may keep the size and the time, but it changes the ctime. So does ``chmod``. Raises OSError."""
+        known = self._contents.get(path)
+        if known is None or known.ctime_ns == status.st_ctime_ns or not stat.S_ISREG(status.st_mode):
+            return True
+        with (self.top / path).open("rb") as file:
+            if _digest(hash_file(file.fileno())[1]) != known.digest:
+                return False
+        self._contents[path] = known._replace(ctime_ns=status.st_ctime_ns)
+        return True
 
     def owner(self, path: str) -> Brought | None:
         """The run whose version is at this path. None if it is the user's."""
@@ -90,13 +112,15 @@ class ProjectLedger:
                 found.add(above)
         return found
 
-    def note(self, path: str, brought: Brought) -> None:
-        """Lists a path as it is now. Raises OSError."""
+    def note(self, path: str, brought: Brought, written: Entry | None = None) -> None:
+        """Lists a path as it is now, with the content that was `written`, or else the one before. Raises OSError."""
         status = os.lstat(f"{self.top}/{path}")
         size = FOLDER if stat.S_ISDIR(status.st_mode) else status.st_size
         listed = self.changed if path in self.changed else self.files
         self.former.pop(path, None)
         listed[path] = brought._replace(size=size, mtime_ns=status.st_mtime_ns)
+        if written is not None and written.is_file:
+            self._contents[path] = _Content(_digest(written.content), status.st_ctime_ns)
 
     def note_removal(self, path: str) -> None:
         if path in self.files and not self.files[path].is_apart:
@@ -115,6 +139,8 @@ class ProjectLedger:
             for path in [*self.files, *self.changed]:
                 if not os.path.lexists(f"{self.top}/{path}"):
                     self.forget(path)
+                elif path in self._contents:
+                    self.is_unchanged(path)  # saves a new ctime, so that later commands need not read the file
             try:
                 yield
             finally:
@@ -127,6 +153,8 @@ class ProjectLedger:
         rest["former"] = dict(list(self.former.items())[-MOST_FORMER:])
         rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
         rest["with_components"] = {job: id for job, id in self.with_components.items() if job in jobs}
+        listed = {*self.files, *self.changed, *rest["former"]}
+        rest["contents"] = {path: content for path, content in self._contents.items() if path in listed}
         for file, content in ((self._file, self.files), (self._second_file, rest)):
             write_atomically(file, json.dumps(content).encode())
 
@@ -134,6 +162,11 @@ class ProjectLedger:
 def memory_of(top: Path) -> Path:
     """The folder for what ``run`` remembers about a project."""
     return state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32]
+
+
+def _digest(content: bytes) -> str:
+    """Shortens the content of an `Entry`, which has a digest for each chunk."""
+    return hashlib.sha256(content).hexdigest()[:32]
 
 
 def _load(file: Path) -> dict[str, Any]:

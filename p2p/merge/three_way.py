@@ -58,6 +58,7 @@ from p2p.transfer.download import Unavailable, fetch_tree
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.staging import Begin, Chunks, Staging, locked
 from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.tree import Entry
 
 Shortcut = tuple[str, Address]  # the root of a tree that may have some of the job's files, and where to get it
 _MOST_UNSEEN = 1_000  # of one folder, which may have a dataset
@@ -322,8 +323,8 @@ class _Applier:
             undo.pop_all()
         for old in step.old:
             self._note_departure(old, places, written)
-        for path in written:
-            self._note_arrival(path, path)
+        for new in step.new:
+            self._note_arrival(new.path, new.path, new.source.entry)
 
     def _move_aside(self, old: OldFiles, undo: ExitStack, *, by_link: bool) -> dict[str, str]:
         """Returns the new places. Raises _NotMoved."""
@@ -366,7 +367,7 @@ class _Applier:
         for new, place in zip(files, places, strict=True):
             if not self._local.has(place, new.source.entry):
                 self._write(new, place)
-                self._note_arrival(new.path, place)
+                self._note_arrival(new.path, place, new.source.entry)
             if not self._run.is_apart:
                 self._merged.kept[new.path] = place
 
@@ -390,10 +391,11 @@ class _Applier:
             self._merged.emptied.append(path)
 
     def _adopt(self, step: Adopt) -> None:
-        if not (self._is_as_observed(step.path) or self._local.has(step.path, self._changes.written[step.path].entry)):
+        entry = self._changes.written[step.path].entry
+        if not (self._is_as_observed(step.path) or self._local.has(step.path, entry)):
             raise OSError(_CHANGED)
         set_status(self._top / step.path, step.mode, step.mtime_ns)
-        self._note_arrival(step.path, step.path)
+        self._note_arrival(step.path, step.path, entry)
         if self._run.started_ns is not None and step.path not in self._changes.uploaded:
             place = f"{BEFORE}{self._run.number}/{step.path}"
             if self._aside.has_since(place, self._run.started_ns):  # an interrupted merge has not reported this
@@ -424,21 +426,21 @@ class _Applier:
                 if path in self._changes.uploaded:  # otherwise it is a side file without data
                     self._merged.deleted.append(path)
 
-    def _note_arrival(self, path: str, place: str) -> None:
+    def _note_arrival(self, path: str, place: str, entry: Entry) -> None:
         known = self._ledger.files.get(place) or self._ledger.former.get(place)
         brought = self._brought(place, is_apart=place != path)
         if place == path or self._run.is_apart:
             self._merged.arrived.append(path)
         if place not in self._changes.uploaded:
-            self._ledger.note(place, brought)
+            self._ledger.note(place, brought, entry)
         elif known is not None:
-            self._ledger.note(place, known._replace(job=self._run.number))
+            self._ledger.note(place, known._replace(job=self._run.number), entry)
             if path in self._merged.moved_uploads and self._seen.here[path].owner is None:
                 self._merged.replaced.append(path)
         else:
             self._merged.replaced.append(path)
             self._ledger.changed[place] = brought
-            self._ledger.note(place, brought)
+            self._ledger.note(place, brought, entry)
 
     def _note_created_folders(self) -> None:
         """Records the folders that the job has created. If one existed here already, its other files are reported,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import sqlite3
 import tempfile
@@ -14,7 +15,7 @@ import pytest
 
 from p2p.merge import afresh, brought_files, other_versions, three_way
 from p2p.merge.job_changes import ProjectChanges
-from p2p.merge.ledger import Brought, ProjectLedger, note_start, started_ns, started_unasked
+from p2p.merge.ledger import Brought, ProjectLedger, memory_of, note_start, started_ns, started_unasked
 from p2p.merge.plan import RunToMerge
 from p2p.merge.three_way import Merge
 from p2p.system import portable
@@ -346,6 +347,27 @@ def test_result_that_was_edited_before_the_submission_is_replaced_and_named(proj
     edited = project.write({"table": b"edit"})
     assert project.bring(edited, {"table": b"edit 2"}).replaced == ["table"]
     assert project.files() == {"table": b"edit 2"} | before(2, edited)
+
+
+def test_result_that_was_edited_with_the_same_size_and_time_stays(project):
+    project.bring({}, {"edited": b"1", "private": b"1"})
+    before = (project.top / "edited").stat()
+    tick()
+    project.write({"edited": b"x"})
+    os.utime(project.top / "edited", ns=(before.st_atime_ns, before.st_mtime_ns))
+    (project.top / "private").chmod(0o600)
+    project.bring({}, {"edited": b"2", "private": b"2"})
+    assert project.files() == {"edited": b"x", "p2p-runs/2/edited": b"2", "private": b"2", "moved/1/private": b"1"}
+
+
+def test_stored_ledger_without_digests_still_knows_its_results(project):
+    project.write({"model": b"1"})
+    memory_of(project.top).mkdir(parents=True)
+    row = [1, (project.top / "model").stat().st_mtime_ns, "7", "python train.py", "", False]
+    (memory_of(project.top) / "brought.json").write_text(json.dumps({"model": row}))
+    (memory_of(project.top) / "merges.json").write_text('{"changed": {}, "earlier": {}, "former": {}, "results": []}')
+    project.bring({}, {"model": b"2"})
+    assert project.files() == {"model": b"2", "moved/7/model": b"1"}
 
 
 def test_job_that_starts_afresh_gets_only_the_results_that_it_names(project):
