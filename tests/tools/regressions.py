@@ -2836,6 +2836,13 @@ FAULTS: dict[str, Fault] = {
         "found",
         "tests/unit/p2p/transfer/sending/test_credentials.py::test_project_file_with_a_credential_is_withheld_and_named",
     ),
+    "run takes an edit that keeps size and time for an earlier result": Fault(
+        "c861c08dc",
+        "p2p/merge/ledger.py",
+        " and self._has_its_content(path, status)",
+        "",
+        "tests/unit/p2p/merge/test_merge.py::test_result_that_was_edited_with_the_same_size_and_time_stays",
+    ),
     "a later step gets a part of a call's files": Fault(
         "3cd1d6bc7",
         "coordination/leader/sources/awaited_files.py",
