@@ -87,7 +87,7 @@ def _use_tls(cluster: ClusterProcesses) -> None:
 
 
 def run_array(cluster: ClusterProcesses, kind: str, jobs: int) -> None:
-    """Submits one of `ARRAYS`, and returns when all of its jobs have completed."""
+    """Submits one of `ARRAYS` with the client of the nodes' own build, and returns when all its jobs have completed."""
     project = cluster.folder / "project"
     project.mkdir(exist_ok=True)
     (project / "play.sh").write_text(PLAY)
@@ -95,6 +95,7 @@ def run_array(cluster: ClusterProcesses, kind: str, jobs: int) -> None:
     indexes = f"1-{jobs}%1" if kind == "lone" else f"1-{jobs}"
     command = [*client, "submit", "--wait", "--cpus", "0.25", "--array", indexes, *ARRAYS[kind]]
     environment = client_environment() | {"GIT_CEILING_DIRECTORIES": str(cluster.folder)}
+    environment["PYTHONPATH"] = str(cluster.all[0].program.parent.parent)
     if cluster.token:
         environment |= {"RINGRIFT_CLUSTER_AUTH_TOKEN": cluster.token, "P2P_TLS_CA": str(cluster.folder / "ca.pem")}
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)

@@ -22,7 +22,8 @@ import compileall
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from itertools import product
@@ -112,7 +113,10 @@ Starter = Callable[..., AbstractContextManager[BenchNode]]
 
 
 def median_rates(measure: Measure, nodes: Sequence[BenchNode]) -> list[float]:
-    turns = [[measure.rate(bench_node) for bench_node in nodes] for _ in range(measure.rounds)]
+    """Idle nodes do not disturb each other, so they need not take turns."""
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        each = pool.map if measure.rate is rest else map
+        turns = [list(each(measure.rate, nodes)) for _ in range(measure.rounds)]
     return [median(rates) for rates in zip(*turns, strict=True)]
 
 
@@ -129,8 +133,7 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
     """How many times as fast the tested node is, and the lowest ratio that passes: of the first try that passes, or
     of the last."""
     with tested(*measure.flags) as ours, reference(*measure.flags) as theirs:
-        for bench_node in (ours, theirs):
-            measure.rate(bench_node)  # warm up
+        median_rates(measure._replace(rounds=1), (ours, theirs))  # warm up
         for _ in range(TRIES):
             mine, its = median_rates(measure, (ours, theirs))
             if mine / its >= measure.least_ratio:
@@ -148,34 +151,38 @@ def compare_arrays(tree: Path, gain: float) -> tuple[float, float]:
     return its / mine, least_ratio
 
 
+def comparisons(trees: dict[str, Path], *, has_allowances: bool) -> Iterator[tuple[str, str, tuple[float, float]]]:
+    """Yields the measure, what this build was compared with, and the result of `compare`."""
+    builds: dict[str, Starter] = {commit: partial(node, tree=tree) for commit, tree in trees.items()}
+    for name, measure in MEASURES.items():
+        best = fastest(measure, builds)
+        allowed = measure.allowed_fraction if has_allowances else 0.0
+        yield name, best, compare(measure._replace(allowed_fraction=allowed), node, builds[best])
+    for commit, tree in trees.items():
+        if commit not in RELEASES[: RELEASES.index(ARRAY_BASE)]:
+            gain = ARRAY_GAIN if commit == ARRAY_BASE else 1.0
+            yield "an array with files, by CPU time", commit, compare_arrays(tree, gain)
+    for name, measure in WITH_TOKENS.items():
+        yield f"{name}, with tokens", "without", compare(measure, partial(team_node, confines=False), node)
+
+
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("commits", nargs="*", metavar="COMMIT", default=RELEASES, help="compare without allowances")
     commits = flags.parse_args().commits
-    found = {}
+    is_too_slow = False
     with tempfile.TemporaryDirectory() as folder:
         trees = {commit: Path(folder, str(number)) for number, commit in enumerate(commits)}
         if missing := [commit for commit, tree in trees.items() if not unpacked(commit, tree)]:
             flags.error(f"this clone does not have {', '.join(missing)}")
         for tree, package in product((ROOT, *trees.values()), file_jobs.PACKAGES):
             compileall.compile_dir(tree / package, quiet=2)  # a node that compiles at startup uses 15 MB more
-        memory = {name: resident_mb(tree) for name, tree in {"this build": ROOT, **trees}.items()}
-        builds: dict[str, Starter] = {commit: partial(node, tree=tree) for commit, tree in trees.items()}
-        for name, measure in MEASURES.items():
-            best = fastest(measure, builds)
-            allowed = measure.allowed_fraction if commits is RELEASES else 0.0
-            found[name, best] = compare(measure._replace(allowed_fraction=allowed), node, builds[best])
-        before_base = RELEASES[: RELEASES.index(ARRAY_BASE)]
-        for commit in commits:
-            if commit not in before_base:
-                gain = ARRAY_GAIN if commit == ARRAY_BASE else 1.0
-                found["an array with files, by CPU time", commit] = compare_arrays(trees[commit], gain)
-    for name, measure in WITH_TOKENS.items():
-        found[f"{name}, with tokens", "without"] = compare(measure, partial(team_node, confines=False), node)
-    for (name, other), (times, least) in found.items():
-        print(f"{name}: {times:.2f} times as fast as {other} (minimum: {least:.2f})")
-    print("a node with its runner takes", ", ".join(f"{size:.1f} MB in {name}" for name, size in memory.items()))
-    return int(any(times < least for times, least in found.values()))
+        memory = (f"{resident_mb(tree):.1f} MB in {name}" for name, tree in {"this build": ROOT, **trees}.items())
+        print("a node with its runner takes", ", ".join(memory), flush=True)
+        for name, other, (times, least) in comparisons(trees, has_allowances=commits is RELEASES):
+            print(f"{name}: {times:.2f} times as fast as {other} (minimum: {least:.2f})", flush=True)
+            is_too_slow |= times < least
+    return int(is_too_slow)
 
 
 if __name__ == "__main__":
