@@ -34,10 +34,13 @@ class Brought(NamedTuple):
 
 
 class _Content(NamedTuple):
-    """The digest of a file as it was brought back, and the last ctime at which it was seen to have that content."""
+    """The digest of a file as it was brought back, and the result of the last comparison with it."""
 
+    size: int  # with the time, it names the `Brought` that this belongs to, because the two are stored separately
+    mtime_ns: int
     digest: str
     ctime_ns: int
+    is_equal: bool = True
 
 
 class ProjectLedger:
@@ -88,15 +91,15 @@ class ProjectLedger:
         return False
 
     def _has_its_content(self, path: str, status: os.stat_result) -> bool:
-        """An edit may keep the size and the time, but it changes the ctime. So does ``chmod``. Raises OSError."""
+        """An edit may keep the size and the time, but it changes the ctime, except on Windows. Raises OSError."""
         known = self._contents.get(path)
-        if known is None or known.ctime_ns == status.st_ctime_ns or not stat.S_ISREG(status.st_mode):
+        if known is None or known[:2] != (status.st_size, status.st_mtime_ns) or not stat.S_ISREG(status.st_mode):
             return True
-        with (self.top / path).open("rb") as file:
-            if _digest(hash_file(file.fileno())[1]) != known.digest:
-                return False
-        self._contents[path] = known._replace(ctime_ns=status.st_ctime_ns)
-        return True
+        if known.ctime_ns != status.st_ctime_ns:
+            with (self.top / path).open("rb") as file:
+                is_equal = _digest(hash_file(file.fileno())[1]) == known.digest
+            self._contents[path] = known._replace(ctime_ns=status.st_ctime_ns, is_equal=is_equal)
+        return self._contents[path].is_equal
 
     def owner(self, path: str) -> Brought | None:
         """The run whose version is at this path. None if it is the user's."""
@@ -120,7 +123,9 @@ class ProjectLedger:
         self.former.pop(path, None)
         listed[path] = brought._replace(size=size, mtime_ns=status.st_mtime_ns)
         if written is not None and written.is_file:
-            self._contents[path] = _Content(_digest(written.content), status.st_ctime_ns)
+            self._contents[path] = _Content(size, status.st_mtime_ns, _digest(written.content), status.st_ctime_ns)
+        elif path in self._contents and self._contents[path][:2] == brought[:2]:
+            self._contents[path] = self._contents[path]._replace(mtime_ns=status.st_mtime_ns)
 
     def note_removal(self, path: str) -> None:
         if path in self.files and not self.files[path].is_apart:
@@ -140,7 +145,7 @@ class ProjectLedger:
                 if not os.path.lexists(f"{self.top}/{path}"):
                     self.forget(path)
                 elif path in self._contents:
-                    self.is_unchanged(path)  # saves a new ctime, so that later commands need not read the file
+                    self.is_unchanged(path)  # saves the comparison, so that later commands need not read the file
             try:
                 yield
             finally:

@@ -44,7 +44,7 @@ def report(
         for place, (path, size) in enumerate(written):
             if rescue and path.split("/")[1] not in SYSTEM and _rescue(path, Path(rescue)):
                 sizes = found["rescued"]
-                reserve -= size  # it is one of them
+                reserve = max(reserve - size, 0)  # it is one of them
             elif makes_copies and place < MOST_COPIES and _copy(path, Path(folder), needs=size + reserve):
                 continue
             else:

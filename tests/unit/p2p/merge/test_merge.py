@@ -360,6 +360,16 @@ def test_result_that_was_edited_with_the_same_size_and_time_stays(project):
     assert project.files() == {"edited": b"x", "p2p-runs/2/edited": b"2", "private": b"2", "moved/1/private": b"1"}
 
 
+def test_digest_of_an_earlier_version_does_not_make_a_result_an_edit(project):
+    project.bring({}, {"model": b"1"}, times={b"model": 10**9})
+    second_file = memory_of(project.top) / "merges.json"
+    earlier = second_file.read_bytes()
+    tick()
+    project.bring({}, {"model": b"2"}, times={b"model": 2 * 10**9})
+    second_file.write_bytes(earlier)  # as after a crash between the two writes
+    assert ProjectLedger(project.top).is_unchanged("model")
+
+
 def test_stored_ledger_without_digests_still_knows_its_results(project):
     project.write({"model": b"1"})
     memory_of(project.top).mkdir(parents=True)
