@@ -70,6 +70,7 @@ def _pids(bench_node: BenchNode) -> list[int]:
 
 def rest(bench_node: BenchNode) -> float:
     """The number of idle nodes, with their runners, that one core could run."""
+    time.sleep(1)  # a node that has just started may still have a process that launches its runner
     pids = _pids(bench_node)
     before = cpu_seconds(pids)
     time.sleep(REST_SECONDS)
