@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import threading
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from http import HTTPStatus
@@ -99,14 +99,14 @@ class Populator:
         self._dispatcher.definitions.on_change.append(callback)
         self._dispatcher.hooks.rolled_back.append(callback)
 
-        def check_triggers(_job: str = "") -> None:
+        def check_triggers(_jobs: Sequence[str] = ()) -> None:
             changes = self._dispatcher.state.trigger_changes
             if changes != self._trigger_changes:
                 self._trigger_changes = changes
                 if any(kind.trigger for kind in self._dispatcher.kinds.by_name.values()):
                     callback()
 
-        self._dispatcher.hooks.job_completed.append(check_triggers)
+        self._dispatcher.hooks.jobs_completed.append(check_triggers)
         self._dispatcher.hooks.files_put.append(check_triggers)
 
     def wake(self) -> None:

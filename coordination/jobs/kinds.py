@@ -417,7 +417,7 @@ class Kinds:
         if not self.programs or not isinstance(body, dict) or body.get("rerun_of") is not None:
             return body
         name = self._names.get(str(body.get("kind", "command")), "")
-        if not (program := self.program_for(name, body)):
+        if name not in self.programs or not (program := self.program_for(name, body)):
             return body
         withheld, own = kind_programs.withheld(body, program, kind_has_command=self.by_name[name].command is not None)
         if lacking := ", ".join(sorted(withheld - (body.keys() - {"working_dir"}) - {"publish_if"})):

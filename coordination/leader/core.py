@@ -62,7 +62,7 @@ class LeaderHooks:
     """Where loops and features plug in. Each appends to a list once, when the node starts."""
 
     job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
-    job_completed: list[Callable[[str], None]] = field(default_factory=list)
+    jobs_completed: list[Callable[[Sequence[str]], None]] = field(default_factory=list)
     files_put: list[Callable[[], None]] = field(default_factory=list)  # a user or a service has added a version
     rolled_back: list[Callable[[], None]] = field(default_factory=list)
     trimmed: list[Callable[[Trimmed], None]] = field(default_factory=list)  # by `keep`, or for space

@@ -166,11 +166,11 @@ class Dispatcher(LeaderCore):
                 for job in event.jobs:
                     self.leases.started(job, fields["attempt"], steady, now)
             elif type is E.WORK_COMPLETED:
-                self.maintenance.completed(fields["worker"], event.jobs)
-                for job in event.jobs:
-                    self.leases.drop(job)
-                    for hook in self.hooks.job_completed:
-                        hook(job)
+                jobs = event.jobs
+                self.maintenance.completed(fields["worker"], jobs)
+                self.leases.drop_all(jobs)
+                for hook in self.hooks.jobs_completed:
+                    hook(jobs)
             elif type is E.WORK_FAILED or type is E.WORK_RETRIED:
                 must_end = fields["cause"] in MUST_STOP or fields["job"] in self.leases.gangs
                 lease = self.leases.by_job.get(fields["job"])

@@ -469,7 +469,9 @@ class QueueState:
 
     def _schedule_of(self, seq: int) -> str | None:
         """The schedule that has submitted an unfinished job, or its array."""
-        array = self._arrays.of(seq) if self._arrays and self._streaks.has_scheduled_jobs else None
+        if not self._streaks.has_scheduled_jobs:
+            return None
+        array = self._arrays.of(seq) if self._arrays else None
         return self._streaks.schedule_of(array.seq if array else seq)
 
     def _recount(self, old: str, new: str, kind: str, group: str, shape: int, n: int) -> None:

@@ -31,8 +31,7 @@ class ResultRecorder:
         """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt)."""
         self._leader.check_leads()
         check_trees(items)
-        items = tuple(map(self._gang_outputs.judged, map(with_valid_details, items)))
-        items = tuple(_without_passwords(self._hangs.explained(item)) for item in items)
+        items = tuple(map(self._revised, items))
         refusals = await self._record_ends(items)
         if any(refusals) and (late := await self._resume_late(items, refusals)):
             for n, refusal in zip(late, await self._record_ends(tuple(items[n] for n in late)), strict=True):
@@ -54,6 +53,12 @@ class ResultRecorder:
         for worker, attempts in by_worker.items():
             await self._attempts.resume(worker, attempts)
         return late
+
+    def _revised(self, item: c.AttemptDone) -> c.AttemptDone:
+        """A result as it is to be recorded."""
+        if item.ok and not item.error and item.details is None:
+            return item
+        return _without_passwords(self._hangs.explained(self._gang_outputs.judged(with_valid_details(item))))
 
     async def _record_ends(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
         items, rulings = await with_rulings(self._leader, items)

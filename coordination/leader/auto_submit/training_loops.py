@@ -8,7 +8,7 @@ then with the same idempotency key.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from coordination.causes import ABANDONED, broken_dependency_in
@@ -48,10 +48,10 @@ class TrainingLoopRunner:
         self._awaited: dict[str, str] = {}  # loop -> the last job of the iteration that is under way
         self._reached: dict[str, int] = {}  # group -> iterations, of the loops that are under way
         self.on_ready: Callable[[], None] = lambda: None  # called when an iteration has completed
-        dispatcher.hooks.job_completed.append(self._completed)
+        dispatcher.hooks.jobs_completed.append(self._completed)
 
-    def _completed(self, job: str) -> None:
-        if job in self._awaited.values():
+    def _completed(self, jobs: Sequence[str]) -> None:
+        if not set(self._awaited.values()).isdisjoint(jobs):
             self.on_ready()
 
     async def turn(self, *, force: bool = False) -> int:

@@ -28,7 +28,7 @@ async def sealed(
     leader: LeaderCore, validator: Validator, jobs: tuple[NewJob, ...], *, is_quick: bool = False
 ) -> tuple[NewJob, ...]:
     """Raises InvalidInput and Refused."""
-    if not any(map(_may_have_credentials, jobs)):
+    if not _may_have_credentials(b"\n".join([job.spec for job in jobs])):
         return jobs
     if not await validator.run(lambda: any(map(_has_credentials, jobs)), is_quick=is_quick):
         return jobs
@@ -47,27 +47,27 @@ async def unsealed(leader: LeaderCore, id: str) -> dict[str, str]:
     return clear
 
 
-def _may_have_credentials(job: NewJob) -> bool:
-    """Saves searching the fields of most jobs."""
-    return b'"env' in job.spec or _may_have_some_in_texts(job)
+def _may_have_credentials(spec: bytes) -> bool:
+    """Saves searching the fields of most jobs. It also takes several specs at once."""
+    return b'"env' in spec or _may_have_some_in_texts(spec)
 
 
-def _may_have_some_in_texts(job: NewJob) -> bool:
-    return b"://" in job.spec or b".sealed" in job.spec or _TOKEN_START.search(job.spec) is not None
+def _may_have_some_in_texts(spec: bytes) -> bool:
+    return b"://" in spec or b".sealed" in spec or _TOKEN_START.search(spec) is not None
 
 
 def _has_credentials(job: NewJob) -> bool:
     """Those of a schedule or of the applied jobs.yaml are sealed already."""
-    if not _may_have_credentials(job):
+    if not _may_have_credentials(job.spec):
         return False
     spec = json_text.read(job.spec)
-    if not (_may_have_some_in_texts(job) or "env_files" in spec or "slurm" in spec):
+    if not (_may_have_some_in_texts(job.spec) or "env_files" in spec or "slurm" in spec):
         return any(starmap(is_in_variable, spec.get("env", {}).items()))  # a large batch often has plain variables
     return sealing.has_clear_credentials(spec) or (b".sealed" in job.spec and bool(sealing.sealed_values(spec)))
 
 
 def _all_sealed(jobs: Sequence[NewJob], sealer: Sealer) -> tuple[NewJob, ...]:
-    return tuple(_sealed(job, sealer) if _may_have_credentials(job) else job for job in jobs)
+    return tuple(_sealed(job, sealer) if _may_have_credentials(job.spec) else job for job in jobs)
 
 
 def _sealed(job: NewJob, sealer: Sealer) -> NewJob:

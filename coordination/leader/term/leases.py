@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -233,7 +233,7 @@ class LeaseTable:
     )  # worker -> to be killed
     # worker -> claims that lapsed before their start was reported, and that the worker has not mentioned since
     unconfirmed: dict[str, set[AttemptId]] = field(default_factory=dict)
-    on_drop: Callable[[Lease], None] = lambda lease: None  # called when an attempt is over on its worker
+    on_drop: Callable[[Sequence[Lease]], None] = lambda leases: None  # called when attempts are over on their workers
     gone: Collection[str] = ()  # reclaimed machines, which get no extra time once they are silent
 
     # -- changes in the queue -------------------------------------------------------------------------------------
@@ -261,30 +261,39 @@ class LeaseTable:
         """Removes the leases of a job and returns one of them. With `tell`, its workers are instructed to kill it."""
         lease = self.by_job.pop(job, None)
         if lease is not None:
-            for member in self.gangs.pop(job, None) or [lease]:
-                self._drop(member)
-                if tell:
-                    self.notices[member.worker].add(AttemptId(job, member.attempt))
+            members = self.gangs.pop(job, None) or [lease]
+            self._drop(members)
+            for member in members if tell else ():
+                self.notices[member.worker].add(AttemptId(job, member.attempt))
         return lease
+
+    def drop_all(self, jobs: Iterable[str]) -> None:
+        """Like `drop`, for jobs that have finished together."""
+        dropped: list[Lease] = []
+        for job in jobs:
+            if (lease := self.by_job.pop(job, None)) is not None:
+                dropped += self.gangs.pop(job, ()) or [lease]
+        self._drop(dropped)
 
     def members(self, job: str) -> list[Lease]:
         """The leases of this job's attempt in progress: one, or those of a gang's members."""
         lease = self.by_job.get(job)
         return [] if lease is None else list(self.gangs.get(job, ())) or [lease]
 
-    def _drop(self, lease: Lease) -> None:
-        leases = self.by_worker[lease.worker]
-        leases.pop(lease.job, None)
-        if not leases:
-            del self.by_worker[lease.worker]
-        self.on_drop(lease)
+    def _drop(self, dropped: Sequence[Lease]) -> None:
+        for lease in dropped:
+            leases = self.by_worker[lease.worker]
+            leases.pop(lease.job, None)
+            if not leases:
+                del self.by_worker[lease.worker]
+        self.on_drop(dropped)
 
     def drop_member(self, job: str, attempt: int, worker: str) -> None:
         """Removes the lease of a gang member that succeeded. The others continue."""
         members = self.gangs.get(job, [])
         if len(members) > 1 and (lease := self.of_attempt(worker, job, attempt)):
             members.remove(lease)
-            self._drop(lease)
+            self._drop([lease])
             if self.by_job.get(job) is lease:
                 self.by_job[job] = members[0]
 

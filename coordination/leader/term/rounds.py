@@ -15,11 +15,12 @@ import asyncio
 import json
 import secrets
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import count, groupby
+from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
 from config import json_text
@@ -127,7 +128,7 @@ class PlacementRounds:
         component_waits: Callable[[], None] = lambda: None,
     ) -> None:
         """`lanes(limit, since)` reads the changed lanes. `give_back` releases jobs that no worker received. `arrived`
-        is called for every placed job. `is_upgraded` tells whether all voters run this release."""
+        is told of every placed job. `is_upgraded` tells whether all voters run this release."""
         self.planner, self._leases, self.expected, self.room = planner, leases, expected, room
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
         self._is_upgraded = is_upgraded
@@ -265,7 +266,7 @@ class PlacementRounds:
         """Ends the term. Claims whose decisions are being committed return when the outcome is known."""
         self._closed = True
         self.expected.close()
-        self._leases.on_drop = lambda held: None
+        self._leases.on_drop = lambda leases: None
         self.nudge_all()
 
     # -- running attempts ----------------------------------------------------------------------------------------------
@@ -296,10 +297,13 @@ class PlacementRounds:
         self.planner.began(attempt, self._mono_ms())
         self._release_exited(row.worker)  # a worker that returns may have reported the exit already
 
-    def _dropped(self, lease: Lease) -> None:
-        self.planner.ended(lease.job, lease.worker, self._mono_ms())
-        self.expected.note_end(lease.job, lease.kind, lease.worker)
-        self._reconsider(lease.worker)
+    def _dropped(self, leases: Sequence[Lease]) -> None:
+        now = self._mono_ms()
+        for lease in leases:
+            self.planner.ended(lease.job, lease.worker, now)
+            self.expected.note_end(lease.job, lease.kind, lease.worker)
+        for worker in {lease.worker for lease in leases}:
+            self._reconsider(worker)
 
     def _note_forecast(self, workers: list[str], has_changed: bool) -> None:
         self._stale.update(workers)
@@ -573,8 +577,8 @@ class PlacementRounds:
         workers = {worker for assignment in plan for worker, _ in assignment.members}
         claims = {worker: self._parked[worker][0] for worker in sorted(workers)}
         decided = self._without_gone(plan, claims, self._mono_ms())
-        for assignment in decided:
-            self._arrived(self.planner.lanes[assignment.lane].need, len(assignment.members))
+        for lane, placed in groupby(decided, attrgetter("lane")):
+            self._arrived(self.planner.lanes[lane].need, sum(len(assignment.members) for assignment in placed))
         claims = {worker: claims[worker] for assignment in decided for worker, _ in assignment.members}
         for worker, claim in claims.items():
             self._unpark(claim)

@@ -32,7 +32,7 @@ from p2p.job_folder.small_files import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES,
 routes = Routes()
 
 MAX_ITEMS = 10_000
-JobId = Annotated[Text, Field(min_length=1, max_length=64)]
+JobId = Annotated[str, Field(min_length=1, max_length=64, pattern="^[^\\x00]*$")]  # `Text` would run Python for each
 Attempt = Annotated[Whole, Field(ge=1, le=1 << 31)]
 StartedAt = Annotated[
     Number | None, Field(ge=0, le=32_503_680_000, description="start time of the process, unix seconds")

@@ -138,8 +138,8 @@ async def test_new_version_wakes_the_populator_and_an_unrelated_job_does_not(fle
     fleet.populator.when_ready(lambda: woken.append(True))
     for body, expected in (({}, []), ({"publish": "uploads"}, [True])):
         fleet.run(id := await fleet.job(**body), "content")
-        for hook in fleet.dispatcher.hooks.job_completed:
-            hook(id)
+        for hook in fleet.dispatcher.hooks.jobs_completed:
+            hook([id])
         assert woken == expected
 
 
