@@ -8,6 +8,7 @@ The leader then fills their places with one claim. A lone job, a longer one and 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -15,7 +16,7 @@ from typing import NamedTuple
 
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.attempt.phases import Phase
+from p2p.worker.attempt.phases import FINISHED, STARTED, Phase
 
 # A member waits at most as long as it has taken since its claim, because the others are as slow on a busy machine.
 LEAST_WAIT_SECONDS = 0.05
@@ -32,6 +33,9 @@ class _Stage(IntEnum):
     STORED = 3
 
 
+_WAITING = (_Stage.EXITED, _Stage.STORED)
+
+
 @dataclass(slots=True)
 class _Member:
     job: LocalJob
@@ -39,15 +43,17 @@ class _Member:
     claimed_at: float
     waits_until: float = -math.inf
 
-    @property
-    def stage(self) -> _Stage:
-        if self.job.phase is Phase.ENDED:
-            return _Stage.EXITED if self.job.outcome.outputs is None else _Stage.STORED
-        return _Stage.STORING if self.job.phase is Phase.STORING else _Stage.UNFINISHED
-
-    def is_slow(self, now: float, unix_ms: float) -> bool:
-        runs_long = self.job.is_running and unix_ms - (self.job.started_ms or 0) > SHORT_MS
-        return runs_long or now - self.claimed_at >= MEMBER_SECONDS
+    def stage(self, now: float, unix_ms: float) -> _Stage | None:
+        """None if it is so slow that it leaves its cohort."""
+        job = self.job
+        if now - self.claimed_at >= MEMBER_SECONDS:
+            return None
+        if job.phase not in FINISHED:
+            runs_long = job.phase in STARTED and unix_ms - (job.started_ms or 0) > SHORT_MS
+            return None if runs_long else _Stage.UNFINISHED
+        if job.phase is Phase.STORING:
+            return _Stage.STORING
+        return _Stage.EXITED if job.outcome.outputs is None else _Stage.STORED
 
 
 class HeldAttempts(NamedTuple):
@@ -88,16 +94,17 @@ class Cohorts:
 
     def held(self, now: float, unix_ms: float) -> HeldAttempts:
         """The members of a cohort that wait at the same point are released together."""
-        self._members = {key: member for key, member in self._members.items() if not member.is_slow(now, unix_ms)}
-        groups: dict[tuple[str, int], list[_Member]] = {}
-        for member in self._members.values():
-            groups.setdefault((member.cohort, member.stage), []).append(member)
+        groups: defaultdict[tuple[str, int], list[_Member]] = defaultdict(list)
+        for key, member in list(self._members.items()):
+            if (stage := member.stage(now, unix_ms)) is None:
+                del self._members[key]
+            else:
+                groups[member.cohort, stage].append(member)
         keys: set[Key] = set()
         until = now + LEAST_WAIT_SECONDS  # a running member may have left by then
-        for (cohort, stage), members in groups.items():
-            is_ahead = any((cohort, earlier) in groups for earlier in range(stage))
-            deadline = min(member.waits_until for member in members)
-            if stage in (_Stage.EXITED, _Stage.STORED) and is_ahead and now < deadline:
+        for (cohort, place), members in groups.items():
+            is_ahead = place in _WAITING and any((cohort, earlier) in groups for earlier in range(place))
+            if is_ahead and now < (deadline := min(member.waits_until for member in members)):
                 keys.update(member.job.key for member in members)
                 until = min(until, deadline)
         return HeldAttempts(keys, until)

@@ -104,8 +104,8 @@ class CapacityReporter:
         """The number of ended attempts that may trigger a job, and that the leader still takes for running. It counts
         their resources as taken, but knows the free slots only from this node."""
         listed = {(exited.job, exited.attempt) for exited in self._exits}
-        jobs = self._allocations.jobs.values()
-        return sum(job.spec.recurring and job.ended and job.key not in listed for job in jobs)
+        recurring = [job for job in self._allocations.jobs.values() if job.spec.recurring]
+        return sum(job.ended and job.key not in listed for job in recurring)
 
     def _just_paused(self) -> tuple[AttemptId, ...]:
         now, jobs = time.monotonic(), self._allocations.jobs.values()

@@ -22,7 +22,7 @@ from p2p.runner.client import ActivitySample
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.attempt.phases import Phase
+from p2p.worker.attempt.phases import STARTED, Phase
 from p2p.worker.dispatcher_client import DispatcherClient
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.to_leader.activity import activity_of, changed_progress, gpu_use_of
@@ -105,8 +105,8 @@ class HeartbeatSender:
                     samples = await self._sample()
                     await self._send_in_time(list(self._allocations.jobs.values()), samples, whole=True)
                 else:
-                    started = [job for job in self._allocations.jobs.values() if job.is_running]
-                    unreported = [job for job in started if not job.heartbeat.start_reported]
+                    jobs = self._allocations.jobs.values()
+                    unreported = [job for job in jobs if job.phase in STARTED and not job.heartbeat.start_reported]
                     if news := unreported + self._newly_preparing():
                         gap_seconds = min(len(news) * GAP_EACH_SECONDS, LONGEST_GAP_SECONDS)
                         await self._send_in_time(news, {}, whole=False)
