@@ -28,6 +28,7 @@ from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
 from coordination.leader.space import space_holds
 from coordination.reads.files.live_snapshots import LiveTree
+from coordination.reads.reader import QueueReader
 from coordination.scheduling.copies import LOST_AFTER, CopyNeed, CopyNode, Gap, StorageNodes, gaps_of, need_of
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
@@ -89,6 +90,11 @@ class _Survey:
             self.urgent[root] = need._replace(up_to=Gap.LASTING) if gap is Gap.COPIES else need
         else:
             self.spreading[root] = need
+
+
+def _trees_in_use(reader: QueueReader) -> tuple[Mapping[str, LiveTree], Set[str]]:
+    """The snapshots of unfinished jobs, and the folders of schedules and kinds."""
+    return reader.files.live_trees(), reader.files.for_later_jobs()
 
 
 class FileCopiesLoop(Loop):
@@ -216,9 +222,7 @@ class FileCopiesLoop(Loop):
         changed, were_live = self._scope.take_changes(), self._live
         survey = _Survey(is_full=changed is None or self._nodes != self._surveyed_nodes)
         self._surveyed_nodes = None
-        self._live, self._folders_of_queue = await self._dispatcher.ask(
-            lambda reader: (reader.files.live_trees(), reader.files.for_later_jobs())
-        )
+        self._live, self._folders_of_queue = await self._dispatcher.ask_again(_trees_in_use)
         if changed is None or survey.is_full:
             pages = self._scope.all_pages()
         else:
@@ -227,7 +231,7 @@ class FileCopiesLoop(Loop):
                 del survey.surplus[root]
             self._unsettled = {*self._unsettled, *islice(self._holders.in_one_place, self._most_spreading)}
             survey.in_one_place = self._holders.in_one_place.difference(changed, self._unsettled)
-            pages = self._scope.pages_of(chain(changed, self._unsettled, self._live, were_live))
+            pages = self._scope.pages_of(chain(changed, self._unsettled, self._live, were_live, self._folders_of_queue))
         async for page in pages:
             if not self._leads:
                 return

@@ -79,7 +79,7 @@ class RunnerDaemon:
             background.end_orphans,
             background.answer_samples,
             background.watch_memory,
-            takeover.TakeoverWatch(supervisor.running, self._on_taken_over).run,
+            takeover.TakeoverWatch(supervisor.running, supervisor.busy, self._on_taken_over).run,
             partial(background.run_every_second, self._every_second),
         )
         async with asyncio.TaskGroup() as group:

@@ -51,14 +51,20 @@ class TakeoverWatch:
     """Calls ``kill(attempt, error)``. Each folder is read on a thread of its own, because a file server may hang."""
 
     def __init__(
-        self, running: Callable[[], Sequence[RunnerAttempt]], kill: Callable[[RunnerAttempt, str], None]
+        self,
+        running: Callable[[], Sequence[RunnerAttempt]],
+        busy: asyncio.Event,
+        kill: Callable[[RunnerAttempt, str], None],
     ) -> None:
-        self._running, self._kill = running, kill
+        """`busy` is set when an attempt starts."""
+        self._running, self._busy, self._kill = running, busy, kill
         self._loop = asyncio.get_running_loop()
         self._being_read: set[str] = set()
 
     async def run(self) -> None:
         while True:
+            if not self._running():
+                await self._busy.wait()
             await asyncio.sleep(LOOK_SECONDS)
             by_folder = defaultdict[str, list[RunnerAttempt]](list)
             for attempt in self._running():

@@ -42,20 +42,23 @@ class SurveyScope:
                 return
 
     async def pages_of(self, roots: Iterable[str]) -> AsyncIterator[list[tuple[str, int]]]:
-        """The needed trees among `roots`, the folders of schedules and kinds, and the next trees of the cycle."""
-        (audited, self._audited_up_to), chosen = await self._leader.ask(
-            lambda reader: (_page(self._audited_up_to, AUDITED, reader), reader.files.for_later_jobs())
-        )
+        """The needed trees among `roots`, and the next trees of the cycle."""
+        if self._audited_up_to:
+            audited, self._audited_up_to = await self._leader.ask(partial(_page, self._audited_up_to, AUDITED))
+        else:
+            audited, self._audited_up_to = await self._leader.ask_again(_start_of_cycle)
         yield audited
-        chosen.update(roots)
-        chosen.difference_update(root for root, _ in audited)
-        others = list(chosen)
+        others = list(set(roots).difference(root for root, _ in audited))
         for at in range(0, len(others), PAGE):
             yield await self._leader.ask(partial(_among, others[at : at + PAGE]))
 
 
 def _page(after: str, limit: int, reader: QueueReader) -> tuple[list[tuple[str, int]], str]:
     return reader.files.wanted_page(after, limit)
+
+
+def _start_of_cycle(reader: QueueReader) -> tuple[list[tuple[str, int]], str]:
+    return _page("", AUDITED, reader)
 
 
 def _among(roots: list[str], reader: QueueReader) -> list[tuple[str, int]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -60,6 +61,7 @@ class Allocations:
         self.disk_room: int | None = None  # likewise; see `p2p.worker.disk.disk_guard`
         self.awaits_room = False  # see `p2p.worker.disk.full_disk`
         self._is_measured_full = False
+        self._added = asyncio.Event()
         self.user, self.confinement = user, confinement
 
     @property
@@ -105,6 +107,12 @@ class Allocations:
             for gpu in left.gpus
         )
         return replace(left, gpus=tuple(measured))
+
+    async def until_busy(self) -> None:
+        """Returns when this node has an attempt. An idle node spends most of its CPU time on waking up."""
+        while not self.jobs:
+            self._added.clear()
+            await self._added.wait()
 
     def gpu_grants(self) -> list[GpuGrant]:
         return [job.gpu_grant for job in list(self.jobs.values()) if job.gpus and not job.ended]
@@ -180,6 +188,7 @@ class Allocations:
             }
             self.occupancy.add(job)
         self.jobs[job.key] = job
+        self._added.set()
         return job
 
     def adopt(self, job_id: str, attempt: int, spec: ClaimedSpec | None) -> LocalJob:

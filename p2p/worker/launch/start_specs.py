@@ -148,9 +148,11 @@ class StartSpecs:
 
     def _replaced_temporary_folder(self, shared: Mapping[str, str]) -> dict[str, str]:
         """The node's present ``TMPDIR``, if the job would inherit one that `temporary` has replaced since."""
-        first, present = self._environment.get(temporary.VARIABLE), os.environ.get(temporary.VARIABLE)
-        is_stale = first is not None and shared.get(temporary.VARIABLE) == first != present
-        return {temporary.VARIABLE: present} if present and is_stale else {}
+        first = self._environment.get(temporary.VARIABLE)
+        if first is None or shared.get(temporary.VARIABLE) != first:
+            return {}
+        present = os.environ.get(temporary.VARIABLE)
+        return {temporary.VARIABLE: present} if present and present != first else {}
 
     def _own_environment(self, job: LocalJob, cwd: str, shared: Mapping[str, str]) -> dict[str, str]:
         """The variables that extend or override the `shared` environment."""

@@ -65,6 +65,7 @@ class AttemptNotes:
     async def _keep_looking(self) -> None:
         async def look() -> None:
             self._watches = {key: watch for key, watch in self._watches.items() if key in self._allocations.jobs}
+            await self._allocations.until_busy()
             running = [(job, self._watch(job)) for job in self._running()]
             if unsettled := [(job, watch) for job, watch in running if not watch.first_work.is_settled]:
                 outputs = await asyncio.to_thread(list, (_written(job, OUTPUT) for job, _ in unsettled))

@@ -124,6 +124,8 @@ class CapacityReporter:
             if has_changed or time.monotonic() - self._deferred_at >= SLOW_SECONDS:
                 with suppress(Refused):  # there is no leader; the next claim reports the change
                     self.report()
+            if not self._exits and not self._reported_paused and self._deferred_at == math.inf:
+                await self._allocations.until_busy()
 
         await run_periodically(report_changes, EXITS_SECONDS)
 
