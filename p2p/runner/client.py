@@ -10,7 +10,7 @@ import asyncio
 import itertools
 import os
 import socket
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -38,6 +38,7 @@ from p2p.runner.protocol import (
 REQUEST_SECONDS = 30.0
 _RETRY_SECONDS = 0.05
 _MAX_ACKS_PER_FRAME = 10_000
+_MAX_STARTS_PER_FRAME = 48  # the runner starts these while the node prepares the next ones
 
 __all__ = ["ActivitySample", "AttemptReport", "RunnerBusy", "RunnerClient", "RunnerUnavailable", "StartSpec"]
 
@@ -123,7 +124,7 @@ class RunnerClient:
             await self.close()
             raise RunnerUnavailable(f"the runner in {self._directory} did not respond within {timeout:g} s") from None
 
-    async def start(self, specs: Sequence[StartSpec]) -> None:
+    async def start(self, specs: Iterable[StartSpec]) -> None:
         """Starts attempts, idempotently by (job, attempt). All frames are written before the first suspension."""
         link = self._linked()
         if self.is_too_old:
@@ -330,7 +331,7 @@ class _Link(asyncio.Protocol):
             waiting.set_result(message)
 
 
-def _by_frame(specs: Sequence[StartSpec]) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
+def _by_frame(specs: Iterable[StartSpec]) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
     """Splits the specs into batches that fit a frame, each with its shared environment."""
     batch: list[Any] = []
     common, size, others = NOTHING, 0, tuple[Any, ...]()
@@ -338,7 +339,8 @@ def _by_frame(specs: Sequence[StartSpec]) -> Iterator[tuple[Mapping[str, str], l
         shared, own = layers(spec.env)
         text = as_text(shared, own)
         cost = 500 + sum(map(len, spec.argv)) + (_characters(own) if text is None else len(text))
-        if batch and (size + cost > MAX_START_BYTES_PER_FRAME or shared is not common):
+        is_full = len(batch) == _MAX_STARTS_PER_FRAME or size + cost > MAX_START_BYTES_PER_FRAME
+        if batch and (is_full or shared is not common):
             yield common, batch
             batch = []
         if not batch:

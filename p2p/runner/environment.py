@@ -20,6 +20,9 @@ class Environment(Mapping[str, str]):
     def __getitem__(self, name: str) -> str:
         return self.own[name] if name in self.own else self.shared[name]
 
+    def __contains__(self, name: object) -> bool:
+        return name in self.own or name in self.shared
+
     def __iter__(self) -> Iterator[str]:
         return iter({**self.shared, **self.own})
 

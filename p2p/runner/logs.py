@@ -172,7 +172,6 @@ def cap_once(directory: str, cap_bytes: int) -> None:
 
 
 def stderr_size(directory: str) -> int:
-    """Costs one system call if there is no log yet."""
     path = f"{directory}/stderr"
     try:
         return CapturedStream(path).look().size if os.access(path, os.F_OK) else 0

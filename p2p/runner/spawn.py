@@ -19,6 +19,7 @@ from p2p.runner.confinement.link import DoorLink
 from p2p.runner.confinement.start import ConfinedProcess, NotConfined
 from p2p.runner.linux import tags
 from p2p.runner.linux.posix_spawn import LOG_FLAGS, PreparedProcess, inside
+from p2p.runner.logs import stderr_size
 from p2p.runner.masker import Masker
 from p2p.runner.protocol import StartSpec
 from p2p.system.exit_codes import NOT_FOUND, NOT_RUNNABLE, of_failed_start
@@ -34,7 +35,7 @@ class PreparedStart:
     """Does the preparation that needs no disk. In a batch this costs a third as much, as each spawn flushes CPU
     caches."""
 
-    __slots__ = ("_folders", "_link", "_logs", "_masker", "_null_fd", "_process", "_spec", "_tag")
+    __slots__ = ("_folders", "_link", "_logs", "_masker", "_null_fd", "_process", "_spec", "_tag", "stderr_start")
 
     def __init__(
         self,
@@ -45,6 +46,7 @@ class PreparedStart:
         tag: tags.ProcessTag | None = None,
     ) -> None:
         self._link, self._tag = link, tag
+        self.stderr_start = 0  # the size of that log before the process, once `begin` was called
         self._spec, self._null_fd, self._masker, directory = spec, null_fd, masker, spec.directory
         self._folders = () if spec.bare else (directory, *[f"{directory}/{name}" for name in spec.folders])
         self._logs = () if spec.bare else (f"{directory}/stdout", f"{directory}/stderr")
@@ -112,7 +114,8 @@ class PreparedStart:
                 try:
                     os.mkdir(folder, 0o700)  # noqa: PTH102  (the hot path: Path objects cost more than the call)
                 except FileExistsError:
-                    pass  # made by the node, or for an earlier start of this attempt
+                    if folder == self._spec.directory:  # made by the node, or for an earlier start of this attempt
+                        self.stderr_start = stderr_size(folder)
                 except FileNotFoundError:
                     Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
         except (OSError, ValueError) as error:

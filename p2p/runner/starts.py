@@ -20,7 +20,6 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import RunnerAttempt
-from p2p.runner.logs import stderr_size
 from p2p.runner.spawn import PreparedStart, SpawnFailed
 from p2p.system.exit_codes import NOT_RUNNABLE
 
@@ -148,8 +147,8 @@ class Starts:
         began, result = time.monotonic(), None  # type: float, int | Exception | None
         if prepared.attempt.ending is None:
             try:
-                prepared.attempt.stderr_start = stderr_size(prepared.attempt.directory)
                 result = prepared.start.begin()
             except Exception as error:  # any error fails the attempt, and the thread continues
                 result = error
+            prepared.attempt.stderr_start = prepared.start.stderr_start
         self._begun.append((prepared, result, began, time.time_ns()))

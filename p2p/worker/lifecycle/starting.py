@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from config.settings import WorkerSettings
 from coordination.causes import GPU_FAILED
 from p2p.job_folder import folder_paths
 from p2p.runner.client import RunnerClient, RunnerUnavailable
-from p2p.runner.protocol import RunnerError
+from p2p.runner.protocol import RunnerError, StartSpec
 from p2p.system import temporary
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
@@ -132,24 +132,24 @@ class AttemptStarter:
         if temporary.is_named():
             await asyncio.to_thread(temporary.repair)
         jobs = [job for job in jobs if job.phase in UNSENT]  # some may have been stopped or sent meanwhile
-        await self._send_to_runner(jobs)
+        await self._runner.start(self._specs_to_send(jobs))
         if confined := [job.folder for job in jobs if job.spec.confined and job.spec.folder]:
             await asyncio.to_thread(folder_paths.mark_confined, confined)
 
-    async def _send_to_runner(self, jobs: list[LocalJob]) -> None:
-        specs = []
+    def _specs_to_send(self, jobs: list[LocalJob]) -> Iterator[StartSpec]:
+        """The runner starts the first jobs while the specs of the others are built."""
         for job in jobs:
             try:
                 if job.gpus:
                     record(job, Preparation(warnings=gpu_names.warnings(job.spec, self._allocations.read_gpus())))
-                specs.append(self._start_specs.of(job, self._settings))
+                spec = self._start_specs.of(job, self._settings)
             except Exception as error:  # the other jobs must still start
                 log.exception("job %s cannot be started", job.id)
                 why = f"because of an internal error: {type(error).__name__}: {error}"
                 self._stopper.stop_unsent(job, "spawn_failed", f"it could not be started, {why}")
             else:
                 job.enter(Phase.SENT)
-        await self._runner.start(specs)
+                yield spec
 
 
 def _starts_without_waiting(job: LocalJob) -> bool:

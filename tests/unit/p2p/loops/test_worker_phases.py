@@ -50,7 +50,8 @@ class Runner(FakeRunner):
         return self.connected
 
     async def start(self, specs):
-        for spec in specs if self.arrives() else ():
+        sent = list(specs)
+        for spec in sent if self.arrives() else ():
             self.attempts.setdefault(spec.key, AttemptReport(*spec.key, "starting"))
 
     async def stop(self, job, attempt, **how):
