@@ -3,7 +3,7 @@
 Usage: python -m bench.guard [COMMIT ...]
 
 Each measure first finds the release that is fastest at it, so that small losses cannot add up over releases. That
-release and this build then take turns at the same work, so that other load on the machine affects both alike.
+release and this build then take turns at the same work, or rest together, so that other load affects both alike.
 The ratio of the medians must be at least `NOISE_MARGIN`, less the measure's allowance. A measure that fails is
 repeated, up to `TRIES` times in all, because noise passes and a slow build stays slow.
 

@@ -21,12 +21,11 @@ from config import submitter
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from coordination.jobs.field_types import Root, StrictModel
+from coordination.jobs.field_types import Root, StrictModel, Text
 from coordination.queue import commands as c
 from coordination.reads.files.usage import DeletionTarget, StoredUsage
 from coordination.responses import AsOf, says
 from p2p.access.untrusted import is_untrusted
-from p2p.api.routes.jobs.worker import JobId
 from p2p.api.server import ownership
 from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import Context, answer, context
@@ -47,12 +46,13 @@ LARGE_TREES = 200  # each node reports the sizes of this many trees
 JOBS_PER_ENTRY = 500
 IN_USE_SECONDS = 4.0
 FREE_SECONDS = 7.0  # a node that takes longer continues in the background
+_JobId = Annotated[Text, Field(min_length=1, max_length=64)]
 
 
 class JobsToClear(StrictModel):
     """Finished jobs whose files are to be deleted."""
 
-    ids: Annotated[list[JobId], Field(min_length=1, max_length=1_000)] = Field(
+    ids: Annotated[list[_JobId], Field(min_length=1, max_length=1_000)] = Field(
         description="ids of jobs, arrays or their runs"
     )
     force: bool = Field(False, description="include pinned jobs")

@@ -106,4 +106,4 @@ async def test_jobs_that_were_prepared_together_share_a_request_to_the_runner(tm
     for claimed in jobs:
         claimed.enter(Phase.PREPARING)
     await asyncio.gather(*(worker.loop._starter.on_prepared(claimed, None) for claimed in jobs))
-    assert [len(call.args[0]) for call in worker.runner.start.call_args_list] == [3]
+    assert [len(list(call.args[0])) for call in worker.runner.start.call_args_list] == [3]
