@@ -6,6 +6,7 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.support.cli import USAGE
@@ -54,6 +55,7 @@ def test_curl_and_p2pctl_show_the_work_the_models_the_changes_and_the_incidents(
         assert (failed.code, "--since" in failed.err) == (USAGE, True), failed.err
 
 
+@pytest.mark.campaign("variants")
 def test_players_with_a_fixed_seed_are_reported_by_one_alert_and_by_the_populator(start_node, tmp_path: Path) -> None:
     play = {"command": ["sh", "-c", "echo e4 > games"], "outputs": ["games"], "publish": "games", "keep": 1}
     (file := tmp_path / "fixed.yaml").write_text(

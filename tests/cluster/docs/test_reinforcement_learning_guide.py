@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.support import forked_shell
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.platforms.programs import needs, needs_packages
@@ -13,6 +15,7 @@ from tests.support.sources.documents import Page, run
 SEPARATOR = "end of a block"
 
 
+@pytest.mark.campaign("variants")
 def test_example_learns_and_is_rolled_back(tmp_path: Path) -> None:
     needs("curl")
     needs_packages("numpy")

@@ -291,6 +291,7 @@ def test_credential_works_for_an_account_of_the_container(site: Site) -> None:
     assert (masked, statuses) == ("***", [200, 401])
 
 
+@pytest.mark.campaign("variants")
 def test_moved_tag_is_pulled_again_and_an_unreachable_registry_gives_a_warning(site: Site, tmp_path: Path) -> None:
     with ExitStack() as serving:
         image = f"{serving.enter_context(containers.registry_of(tmp_path))}/moving:dev"

@@ -139,6 +139,7 @@ def test_each_save_is_published_once_and_a_roll_back_reaches_the_worker(fleet):
     assert fleet.batch(7).startswith("PK")
 
 
+@pytest.mark.campaign("variants")
 def test_worker_is_paused_while_its_reader_is_behind_even_if_its_node_restarts(fleet):
     (fleet.folder / "net").write_text("good")
     fleet.ask("files", "put", fleet.folder / "net", "net")

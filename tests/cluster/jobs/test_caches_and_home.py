@@ -89,6 +89,7 @@ def test_script_finds_an_input_with_a_path_in_the_hub_cache(site: Site, program:
     assert (record["state"], record["attempt"]) == ("completed", 1), record["error"]
 
 
+@pytest.mark.campaign("variants")
 def test_only_a_cache_miss_beside_inputs_with_paths_is_repeated(site: Site) -> None:
     misses = LOADS_BY_NAME.replace("org/set", "org/absent")
 

@@ -150,6 +150,7 @@ def test_gpu_that_needs_a_reset_loses_its_job_and_is_withheld_after_a_restart(tm
         assert reasons(node) == ["the driver asks for a reset" if uuid == gpu else None for uuid in driver.uuids]
 
 
+@pytest.mark.campaign("variants")
 def test_gpus_are_withheld_while_fabric_manager_is_down_but_not_for_an_error_of_a_library(tmp_path):
     with gpu_node(tmp_path, 2, 0.2) as (node, driver):
         driver.cuda.show(driver.uuids, 802)

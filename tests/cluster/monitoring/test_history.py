@@ -23,6 +23,7 @@ def incidents(node, type, subject):
     return [row for row in history(node)["incidents"] if (row["type"], row["subject"]) == (type, subject)]
 
 
+@pytest.mark.campaign("variants")
 def test_history_survives_a_killed_leader_and_a_restore(tmp_path):
     with ClusterProcesses(tmp_path, flags=["--no-populate", "--no-worker"], settings=SETTINGS) as cluster:
         full = {**SETTINGS, "queue": {"min_free_disk_mb": 1_000_000_000}}

@@ -34,6 +34,7 @@ def python(folder, variables, *arguments):
     return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=HUNG)
 
 
+@pytest.mark.campaign("variants")
 def test_environments_are_built_on_nfs(tmp_path, nfs):
     for name in ("index", "project"):
         (tmp_path / name).mkdir()

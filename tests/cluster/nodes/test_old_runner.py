@@ -6,6 +6,7 @@ import signal
 from contextlib import contextmanager
 
 import psutil
+import pytest
 
 from tests.support.cli import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
@@ -83,6 +84,7 @@ def test_jobs_of_too_old_a_runner_finish_and_new_ones_wait_for_its_replacement(t
         assert old not in runners(node)
 
 
+@pytest.mark.campaign("variants")
 def test_step_in_the_message_replaces_too_old_a_runner_and_requeues_its_job(tmp_path):
     with node_of(TOO_OLD_RELEASE, tmp_path) as node:
         job = start_waiting_job(node, "job")

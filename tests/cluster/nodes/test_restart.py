@@ -65,6 +65,7 @@ def after(line):
     return [*unprivileged, "sh", "-c", f'{line}; exec "$@"', "sh"]
 
 
+@pytest.mark.campaign("variants")
 def test_new_jobs_get_raised_limits_and_the_doctors_remedy_applies_the_rest(tmp_path, monkeypatch):
     monkeypatch.setattr(doctor, "MACHINE_SECONDS", HUNG)
     for name in ("CONNECT_SECONDS", "ANSWER_SECONDS", "WHOLE_SECONDS"):

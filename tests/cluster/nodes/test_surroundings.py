@@ -31,6 +31,7 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path / "p2p"
 
 
+@pytest.mark.campaign("variants")
 def test_guides_line_for_a_reboot_switches_to_the_checkouts_python(checkout):
     (line,) = re.findall(r"^@reboot sleep \d+; (.*)", Page("docs/operating/self-play.md").text, re.MULTILINE)
     (checkout / ".venv").symlink_to(sys.prefix)
@@ -90,6 +91,7 @@ def test_invalid_file_stops_a_start_only_without_an_applied_definition(tmp_path)
         assert second.job(second.submit(kind="play"))["state"] == "pending"
 
 
+@pytest.mark.campaign("variants")
 def test_apply_and_jobs_work_after_the_nodes_tmpdir_is_removed(tmp_path):
     (named := tmp_path / "session/tmp").mkdir(parents=True)
     (tmp_path / "jobs.yaml").write_text("kinds: {hello: {command: [echo, hello]}}")

@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 import psutil
+import pytest
 
 from coordination.http.endpoint import tls_context
 from coordination.releases import IN_CLEAR, too_old
@@ -77,6 +78,7 @@ def test_learning_fleet_of_the_previous_release_is_upgraded_node_by_node(tmp_pat
         cluster.wait_equal()
 
 
+@pytest.mark.campaign("variants")
 def test_versions_are_read_through_a_leader_of_the_previous_release(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, flags=["--host", "127.0.0.1", "--no-populate"], settings=QUICK) as cluster:
         for node in cluster.all:
