@@ -18,6 +18,7 @@ import pytest
 from tests.lab.lab import PORT, Lab, eventually
 from tests.lab.machine import Folder
 from tests.lab.spec import Spec
+from tests.support.patience import allow_long_run
 from tests.support.sources.documents import Page
 
 NOTICE_SECONDS = 20
@@ -197,6 +198,7 @@ def replace(fleet, *, every, notice):
 
 @pytest.mark.campaign("churn")
 def test_machines_are_replaced_again_and_again_at_a_fixed_pace():
+    allow_long_run(ROUNDS * 300)
     with Lab(hosts=(), preinstalled=True) as lab:
         fleet = Fleet(lab)
         stream = Stream(fleet, every=0.5)

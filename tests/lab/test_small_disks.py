@@ -7,7 +7,6 @@ show. ``P2P_SOAK_SECONDS`` sets the duration. The disks and the pace stay the sa
 
 from __future__ import annotations
 
-import faulthandler
 import json
 import os
 import time
@@ -19,7 +18,7 @@ import pytest
 from tests.lab.lab import Lab
 from tests.lab.unattended_fleet import levels, samples
 from tests.lab.unattended_fleet.fleet import HOSTS, Fleet
-from tests.support.patience import HUNG
+from tests.support.patience import allow_long_run
 
 pytestmark = pytest.mark.campaign("small-disks")
 
@@ -85,7 +84,7 @@ class Run:
 
 
 def test_fleet_with_keep_never_stops_and_nothing_grows(tmp_path):
-    faulthandler.dump_traceback_later(SECONDS + 16 * HUNG, exit=True, file=2)  # replaces pytest's half hour
+    allow_long_run(SECONDS)
     with Lab(HOSTS, preinstalled=True) as lab:
         run = Run(lab, Path(os.environ.get("P2P_SOAK_SAMPLES", tmp_path / "samples.jsonl")))
         try:

@@ -7,6 +7,7 @@ Performance itself is measured in bench/.
 
 from __future__ import annotations
 
+import faulthandler
 import os
 
 # Seconds after which a test counts as hung. It is not a speed requirement, and is shorter than the delays of a minute
@@ -19,3 +20,8 @@ def patient(seconds: float) -> float:
     # Runnable processes per core over the last minute.
     wanting = os.getloadavg()[0] / (os.cpu_count() or 1)
     return seconds * max(1.0, wanting)
+
+
+def allow_long_run(seconds: float) -> None:
+    """Replace the half hour after which pytest takes the current test for hung."""
+    faulthandler.dump_traceback_later(seconds + 16 * HUNG, exit=True, file=2)

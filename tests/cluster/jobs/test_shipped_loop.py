@@ -1,6 +1,5 @@
 """The loop of config/jobs.yaml learns on real nodes. ``P2P_SOAK_SECONDS`` sets the duration of the long run."""
 
-import faulthandler
 import json
 import os
 import time
@@ -10,7 +9,7 @@ import yaml
 
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, queue_of, wait_until
-from tests.support.patience import HUNG, patient
+from tests.support.patience import allow_long_run, patient
 from tests.support.shipped_loop import (
     EVALUATION,
     SELFPLAY,
@@ -89,7 +88,7 @@ def test_node_without_options_trains_three_times_and_promotes_within_five_minute
 @pytest.mark.campaign("learning")
 def test_best_model_beats_the_first_after_half_an_hour_with_a_killed_leader(tmp_path):
     """The first model is the first that was promoted, which already wins nearly all games against an untrained one."""
-    faulthandler.dump_traceback_later(SECONDS + 16 * HUNG, exit=True, file=2)  # replaces pytest's half hour
+    allow_long_run(SECONDS)
     with ClusterProcesses(tmp_path, 3, flags=one_core_flags(tmp_path), settings={}) as cluster:
         began = time.monotonic()
 

@@ -9,6 +9,7 @@ from tests.simulation.learning.bugs import planted
 from tests.simulation.world import Violation
 from tests.simulation.year.bugs import BUGS
 from tests.simulation.year.simulation import Plan, Simulation
+from tests.support.patience import allow_long_run
 
 LONG = pytest.mark.campaign("year")
 ALONE = Plan(months=1, has_hoarder=False)
@@ -34,7 +35,7 @@ def test_work_resumes_after_faults_and_undone_work_has_an_alert():
     assert incidents >= {("kind_failing:selfplay", True), ("kind selfplay", True), ("schedule_failing:nightly", True)}
 
 
-@pytest.mark.system
+@LONG
 def test_fleet_with_keep_continues_beside_a_user_who_fills_the_disks():
     ((_, seen, _),) = Simulation(FULL_DAYS).run()
     assert seen["submission rejected"] and seen["alert space_running_out"]
@@ -42,6 +43,7 @@ def test_fleet_with_keep_continues_beside_a_user_who_fills_the_disks():
 
 @LONG
 def test_fleet_with_keep_runs_for_a_year_beside_full_disks_and_nothing_grows():
+    allow_long_run(3 * 3600)  # a slow machine needs an hour of CPU time
     months = Simulation(Plan()).run()
     assert len(months) == 12 and all(month.seen["submission rejected"] for month in months)
 
