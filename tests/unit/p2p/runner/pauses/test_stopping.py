@@ -220,8 +220,10 @@ async def test_process_that_hangs_in_exec_is_an_obstacle_and_does_not_block_the_
     with shell.open("rb") as leased:
         fcntl.fcntl(leased, fcntl.F_SETSIG, signal.SIGURG)  # which is ignored
         fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        with pytest.raises(BlockingIOError):  # unless a writer has asked first, Linux wakes the reader at every tick
+            os.open(shell, os.O_WRONLY | os.O_NONBLOCK)
         await job.start("sh", "-c", f"echo $$; exec {script}")
-        await until(lambda: fcntl.fcntl(leased, fcntl.F_GETLEASE) != fcntl.F_WRLCK and job.state == "S")
+        await until(lambda: job.state == "S")
         async with job.paused() as pause:
             assert (pause.pids, pause.obstacle, job.lines[1:]) == (set(), stopping.BUSY, [])
     assert await job.finish() == (0, ["started"])
