@@ -4,9 +4,12 @@ The program writes to pipes. The masking process is neither part of the job nor 
 memory limits of the job do not reach it, and it continues if the runner hangs or dies. This process also holds the
 pipes open, and a thread takes over the copying if the masking process dies or cannot be started.
 
-Starting the masking process costs ten times as much as running a short job, and every job of a cluster with a token has
-a credential to mask. The thread therefore also copies the output of a job's first second. If this process dies in that
-second, the job's pipes close.
+Every job of a cluster with a token has a credential to mask. A thread costs as much as running a short job, and the
+masking process ten times as much, so each is started only for a job that has run long enough:
+
+1. For `UNREAD_SECONDS`, the output stays in the pipes. If the job finishes by then, it is copied in one step.
+2. For `FIRST_SECONDS`, the job's thread copies it.
+3. The masking process copies the rest. If this process dies before that, the job's pipes close.
 
 The cost grows with the number of lines in the values, so a value with hundreds of lines slows down a job that writes
 megabytes of output.
@@ -16,20 +19,26 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import socket
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import suppress
+from itertools import chain
+from queue import SimpleQueue
 
 from p2p.runner import line_buffering, masking
 from p2p.runner.linux import tags
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 
+UNREAD_SECONDS = 0.02  # without a thread; a program that fills a pipe meanwhile waits
 FIRST_SECONDS = 1.2  # without a masking process; a job that sleeps for a second should not wait for one to start
+
+Pipe = tuple[int, int]  # the end to read from, and the log
 
 
 class Masker:
@@ -37,50 +46,70 @@ class Masker:
 
     def __init__(self, values: Sequence[str]) -> None:
         self._values = values
+        self._lock = threading.Lock()
+        self._unread: list[Pipe] = []  # until they are closed, or a thread takes them
         self._control: socket.socket | None = None
-        self._copied: Future[None] = Future()
+        self._copied: Future[None] | None = None  # by that thread
 
     def start(self, logs: Sequence[str]) -> list[int]:
         """Returns a descriptor for each log, which the caller must close. Blocks. Raises OSError."""
-        with ExitStack() as own, ExitStack() as callers:
-            pipes, ends = [], []
+        handles: list[int] = []
+        try:
             for log in logs:
-                target = os.open(log, LOG_FLAGS, 0o666)
-                own.callback(os.close, target)
-                source, end = os.pipe()
-                own.callback(os.close, source)
-                callers.callback(os.close, end)
-                line_buffering.mark_as_log(end)
-                pipes.append((source, target))
-                ends.append(end)
-            control, theirs = socket.socketpair()
-            callers.enter_context(control)
-            own.enter_context(theirs)
-            arguments = (pipes, theirs.fileno(), own.pop_all())
-            threading.Thread(target=self._copy, args=arguments, name="masker", daemon=True).start()
-            callers.pop_all()
-        self._control = control
+                handles.append(os.open(log, LOG_FLAGS, 0o666))
+                handles += os.pipe()
+                line_buffering.mark_as_log(handles[-1])
+        except OSError:
+            _close(handles)
+            raise
+        targets, sources, ends = handles[0::3], handles[1::3], handles[2::3]
+        self._unread = list(zip(sources, targets, strict=True))
+        _young.add(self)
         return ends
 
-    def finish(self, then: Callable[[], object]) -> None:
-        """Calls `then`, on any thread, once all output is in the logs."""
+    def finish(self) -> Future[None] | None:
+        """Returns None if all output is in the logs, and otherwise a future for that moment."""
+        self.empty_pipes(has_finished=True)
         control, self._control = self._control, None
-        if control is None:
-            then()
-            return
-        with control, suppress(OSError):  # the pipes may have been closed already
-            control.send(masking.DONE * 2)  # one for the process, and one for the thread
-        self._copied.add_done_callback(lambda _: then())
+        if control is not None:
+            with control, suppress(OSError):  # the pipes may have been closed already
+                control.send(masking.DONE * 2)  # one for the process, and one for the thread
+        return self._copied
 
-    def _copy(self, pipes: list[tuple[int, int]], control: int, handles: ExitStack) -> None:
+    def empty_pipes(self, *, has_finished: bool = False) -> None:
+        """Copies the output of a program that has finished or closed its pipes. Otherwise starts a thread for that, or
+        raises OSError or RuntimeError and changes nothing."""
+        with self._lock:
+            if not (pipes := self._unread):
+                return
+            poll = select.poll()
+            for source, _ in pipes:
+                poll.register(source, select.POLLIN)
+            events = dict(poll.poll(0))
+            if has_finished or all(events.get(source, 0) & select.POLLHUP for source, _ in pipes):
+                if filled := [pipe for pipe in pipes if events.get(pipe[0], 0) & select.POLLIN]:
+                    masking.pump(masking.Mask(self._values), filled, finished=True)
+                _close(chain(*pipes))
+            else:
+                self._start_thread(pipes)
+            self._unread = []
+
+    def _start_thread(self, pipes: list[Pipe]) -> None:
+        copied = Future[None]()
+        copied.set_running_or_notify_cancel()  # so that nothing can cancel it
+        control, theirs = socket.socketpair()
+        threading.Thread(target=self._copy, args=(pipes, theirs, copied), name="masker", daemon=True).start()
+        self._control, self._copied = control, copied
+
+    def _copy(self, pipes: list[Pipe], control: socket.socket, copied: Future[None]) -> None:
         try:
-            with handles:
-                mask = masking.Mask(self._values)
-                if pipes := masking.pump(mask, pipes, control, until=time.monotonic() + FIRST_SECONDS):
-                    self._run_process([control, *(handle for pair in pipes for handle in pair)])
-                    masking.pump(mask, pipes, control)  # the process normally leaves nothing
+            mask = masking.Mask(self._values)
+            if rest := masking.pump(mask, pipes, control.fileno(), until=time.monotonic() + FIRST_SECONDS):
+                self._run_process([control.fileno(), *chain(*rest)])
+                masking.pump(mask, rest, control.fileno())  # the process normally leaves nothing
         finally:
-            self._copied.set_result(None)
+            _close([control.detach(), *chain(*pipes)])
+            copied.set_result(None)
 
     def _run_process(self, handles: list[int]) -> None:
         """Returns when the masking process has exited, or could not be started."""
@@ -98,3 +127,37 @@ class Masker:
         ):
             tags.give(process.pid, tags.FOREIGN)
             process.communicate(json.dumps(self._values).encode())
+
+
+class _YoungMaskers:
+    """One thread that calls `Masker.empty_pipes` once each program has had `UNREAD_SECONDS`, or at most twice that."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[tuple[float, Masker]] = SimpleQueue()
+        self._lock, self._is_served = threading.Lock(), False
+
+    def add(self, masker: Masker) -> None:
+        with self._lock:
+            if not self._is_served:
+                threading.Thread(target=self._serve, name="young maskers", daemon=True).start()
+                self._is_served = True
+        self._queue.put((time.monotonic() + UNREAD_SECONDS, masker))
+
+    def _serve(self) -> None:
+        while True:
+            due, masker = self._queue.get()
+            if time.monotonic() < due:
+                time.sleep(UNREAD_SECONDS)  # past `due`, so that the programs after it need no sleep of their own
+            try:
+                masker.empty_pipes()
+            except (OSError, RuntimeError):  # at a limit on descriptors or threads
+                self.add(masker)
+
+
+_young = _YoungMaskers()
+
+
+def _close(handles: Iterable[int]) -> None:
+    for handle in handles:
+        with suppress(OSError):  # a network disk can report an earlier write here, and still closes it
+            os.close(handle)

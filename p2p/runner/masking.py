@@ -146,16 +146,21 @@ def mask_of_job(env: Mapping[str, str]) -> Mask:
 
 
 def pump(
-    mask: Mask, pipes: Sequence[tuple[int, int]], control: int | None = None, *, until: float | None = None
+    mask: Mask,
+    pipes: Sequence[tuple[int, int]],
+    control: int | None = None,
+    *,
+    until: float | None = None,
+    finished: bool = False,
 ) -> list[tuple[int, int]]:
     """Copies from each pipe to its file through the mask, until all pipes are closed. A byte on `control` means that
-    the job has finished: what is in the pipes is then copied, even if some foreign process still holds them open.
+    the job has `finished`: what is in the pipes is then copied, even if some foreign process still holds them open.
 
     From the monotonic time `until` on, returns the open pipes as soon as no bytes are held back. Another pump can then
     continue, because no value is split between the two.
     """
     streams = {source: (MaskedStream(mask), target) for source, target in pipes}
-    poll, finished = select.poll(), False
+    poll = select.poll()
     for handle in [*streams, *([] if control is None else [control])]:
         poll.register(handle, select.POLLIN)
     while streams:

@@ -35,7 +35,7 @@ class PreparedStart:
     """Does the preparation that needs no disk. In a batch this costs a third as much, as each spawn flushes CPU
     caches."""
 
-    __slots__ = ("_folders", "_link", "_logs", "_masker", "_null_fd", "_process", "_spec", "_tag", "stderr_start")
+    __slots__ = ("_folders", "_logs", "_masker", "_process", "_spec", "_tag", "stderr_start")
 
     def __init__(
         self,
@@ -45,14 +45,17 @@ class PreparedStart:
         link: DoorLink | None = None,
         tag: tags.ProcessTag | None = None,
     ) -> None:
-        self._link, self._tag = link, tag
+        self._tag = tag
         self.stderr_start = 0  # the size of that log before the process, once `begin` was called
-        self._spec, self._null_fd, self._masker, directory = spec, null_fd, masker, spec.directory
+        self._spec, self._masker, directory = spec, masker, spec.directory
         self._folders = () if spec.bare else (directory, *[f"{directory}/{name}" for name in spec.folders])
         self._logs = () if spec.bare else (f"{directory}/stdout", f"{directory}/stderr")
-        self._process: PreparedProcess | OSError | ValueError
+        self._process: PreparedProcess | ConfinedProcess | OSError | ValueError
+        arguments = (spec.argv, spec.env, null_fd, self._logs if masker is None else (), _directory(spec))
         try:
-            self._process = PreparedProcess(spec.argv, spec.env, null_fd, self._logs, _directory(spec))
+            self._process = PreparedProcess(*arguments)  # also checks the strings of a confined process
+            if link is not None:
+                self._process = ConfinedProcess(link, *arguments)
         except (OSError, ValueError) as error:  # no memory; a NUL byte, or "=" in a variable's name
             self._process = error
 
@@ -71,42 +74,32 @@ class PreparedStart:
 
     def _begin(self) -> int:
         spec, process = self._spec, self._process
-        if not isinstance(process, PreparedProcess):
+        if isinstance(process, Exception):
             raise SpawnFailed(NOT_RUNNABLE, f"cannot run {spec.argv[0]!r}: {_explain(process)}")
         program = _find_program(spec)
+        pipes: Sequence[int] = ()
         try:
             if self._masker is not None:
-                return self._begin_masked(self._masker, program)
-            return self._begin_tagged(process if self._link is None else self._new_process(self._logs), program)
+                pipes = self._masker.start(self._logs)
+            return self._begin_tagged(process, program, pipes)
         except NotConfined as error:
             raise SpawnFailed(NOT_RUNNABLE, str(error)) from None
         except OSError as error:
             with _entered(spec):
                 raise SpawnFailed(of_failed_start(error), f"cannot run {program!r}: {_why(error, program)}") from error
-
-    def _begin_masked(self, masker: Masker, program: str) -> int:
-        pipes = masker.start(self._logs)
-        try:
-            return self._begin_tagged(self._new_process((), pipes), program)
         finally:
             for pipe in pipes:
                 os.close(pipe)
 
-    def _begin_tagged(self, process: PreparedProcess | ConfinedProcess, program: str) -> int:
+    def _begin_tagged(self, process: PreparedProcess | ConfinedProcess, program: str, pipes: Sequence[int]) -> int:
         if self._tag is None:  # a keeper, which takes far longer than this to start its engine
-            tags.give(pid := process.begin(program), tags.FOREIGN)
+            tags.give(pid := process.begin(program, pipes), tags.FOREIGN)
             return pid
         self._tag.before_start()
         if isinstance(process, ConfinedProcess):
-            return process.begin(program, self._tag.after_start)
-        self._tag.after_start(pid := process.begin(program))
+            return process.begin(program, pipes, self._tag.after_start)
+        self._tag.after_start(pid := process.begin(program, pipes))
         return pid
-
-    def _new_process(self, logs: Sequence[str], pipes: Sequence[int] = ()) -> PreparedProcess | ConfinedProcess:
-        spec = self._spec
-        if self._link is None:
-            return PreparedProcess(spec.argv, spec.env, self._null_fd, logs, _directory(spec), pipes)
-        return ConfinedProcess(self._link, spec.argv, spec.env, self._null_fd, logs, _directory(spec), pipes)
 
     def _make_folders(self) -> None:
         try:

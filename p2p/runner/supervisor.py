@@ -159,8 +159,7 @@ class ProcessSupervisor:
                     continue
                 self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
                 ended.append(attempt)
-                if not spec.bare:
-                    cap_once(attempt.directory, attempt.log_cap_bytes)
+                attempt.has_unchecked_logs = not spec.bare
                 continue
             attempt.spec = None
             if failure is not None:
@@ -557,14 +556,16 @@ class ProcessSupervisor:
                 attempt.deadline = self._loop.call_later(URGENT_SECONDS, self.finish, attempt)
             self.containers.remove(name, lambda: self.finish(attempt))
             return
-        if attempt.masker is not None:  # this method is called again when its last output is in the logs
-            masker, attempt.masker = attempt.masker, None
+        masker, attempt.masker = attempt.masker, None
+        if masker is not None and (copied := masker.finish()) is not None:  # this method is then called again
             attempt.deadline = self._loop.call_later(_patience(attempt), self.finish, attempt)
-            masker.finish(lambda: self._loop.call_soon_threadsafe(self.finish, attempt))
+            copied.add_done_callback(lambda _: self._loop.call_soon_threadsafe(self.finish, attempt))
             return
         if attempt.logs is not None:
             attempt.logs.enforce()
             attempt.logs = None
+        elif attempt.has_unchecked_logs:
+            cap_once(attempt.directory, attempt.log_cap_bytes)
         self._ask_who_killed(attempt)
         attempt.reason = attempt.ending or ("out_of_memory" if attempt.killed_by else "exit")
         failed = attempt.ending is None and attempt.exit_code != 0

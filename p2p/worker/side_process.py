@@ -46,13 +46,13 @@ async def run(
     Raises TimeoutError after `seconds`, and OverMemory. The program is gone by the time this returns or raises."""
     if not secrets:
         return await _run(command, env, cwd, log.open("ab"), seconds, memory_mb)
-    masker, copied, loop = Masker(secrets), asyncio.Event(), asyncio.get_running_loop()
+    masker = Masker(secrets)
     try:
         (pipe,) = masker.start([str(log)])
         return await _run(command, env, cwd, os.fdopen(pipe, "wb"), seconds, memory_mb)
     finally:
-        masker.finish(lambda: loop.call_soon_threadsafe(copied.set))
-        await copied.wait()
+        if (copied := masker.finish()) is not None:
+            await asyncio.wrap_future(copied)
 
 
 async def run_into(

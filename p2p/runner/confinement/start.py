@@ -41,23 +41,20 @@ class ConfinedProcess(NamedTuple):
     null: int
     logs: Sequence[str]
     directory: str
-    pipes: Sequence[int] = ()
 
-    def begin(self, program: str, on_pid: Callable[[int], None] = lambda pid: None) -> int:
+    def begin(self, program: str, pipes: Sequence[int] = (), on_pid: Callable[[int], None] = lambda pid: None) -> int:
         """Also raises NotConfined. `on_pid` is called as early as possible."""
         with self.link.open() as theirs:
             if self.link.policy.get("is_in_command"):
-                process = PreparedProcess(
-                    self.argv, self.env, self.null, self.logs, "/", self.pipes, stdin=theirs.fileno()
-                )
-                on_pid(pid := process.begin(program))
+                process = PreparedProcess(self.argv, self.env, self.null, self.logs, "/", stdin=theirs.fileno())
+                on_pid(pid := process.begin(program, pipes))
                 return pid
             policy = dict(self.link.policy)
             order = marshal.dumps((policy, program, [*self.argv], dict(self.env), [*self.logs], self.directory))
             try:
                 with closing(_spares.take()) as fork:
                     on_pid(fork.pid)
-                    failure = fork.become(order, [theirs.fileno(), *self.pipes])
+                    failure = fork.become(order, [theirs.fileno(), *pipes])
             finally:
                 _spares.refill()
         if not failure:

@@ -48,7 +48,7 @@ _ATTRIBUTES = _attributes()
 class PreparedProcess:
     """A process that is ready to start in a new session. Its stdin is `stdin` or `null`. The child opens the two
     `logs` itself, because every child has to copy and close whatever the runner has open. Without logs it writes to
-    the two `pipes`, or else to `null`. Raises ValueError for a string that cannot be passed to a process."""
+    the two `pipes` of `begin`, or else to `null`. Raises ValueError for a string that cannot be passed to a process."""
 
     __slots__ = ("_actions", "_argv", "_directory", "_env", "_shared")
 
@@ -59,7 +59,6 @@ class PreparedProcess:
         null: int,
         logs: Sequence[str],
         directory: str,
-        pipes: Sequence[int] = (),
         stdin: int | None = None,
     ) -> None:
         self._actions = actions = _Structure()
@@ -69,8 +68,6 @@ class PreparedProcess:
             _check(_add_dup2(actions, null if number or stdin is None else stdin, number))
         for number, path in enumerate(paths, 1):
             _check(_add_open(actions, number, path, LOG_FLAGS, 0o666))
-        for number, pipe in enumerate(pipes, 1):
-            _check(_add_dup2(actions, pipe, number))
         if _add_chdir is not None:
             _check(_add_chdir(actions, place))
         shared, own = layers(env)
@@ -84,9 +81,11 @@ class PreparedProcess:
     def __del__(self) -> None:
         _destroy(self._actions)
 
-    def begin(self, program: str) -> int:
+    def begin(self, program: str, pipes: Sequence[int] = ()) -> int:
         """Starts the process and returns its pid. Any thread may call it, once. Raises OSError if a log cannot be
         opened, the directory cannot be entered, or the program cannot be run."""
+        for number, pipe in enumerate(pipes, 1):
+            _check(_add_dup2(self._actions, pipe, number))
         pid = ctypes.c_int()
         with inside(self._directory) if _add_chdir is None else contextlib.nullcontext():
             _check(_spawn(ctypes.byref(pid), os.fsencode(program), self._actions, _ATTRIBUTES, self._argv, self._env))

@@ -73,8 +73,8 @@ def _begin_late() -> None:
 
     begin, numbers = PreparedProcess.begin, itertools.count(1)
 
-    def late(process: PreparedProcess, program: str) -> int:
-        pid = begin(process, program)
+    def late(*arguments) -> int:
+        pid = begin(*arguments)
         time.sleep(LATE_SECONDS / next(numbers))
         return pid
 

@@ -7,15 +7,16 @@ import random
 import re
 import signal
 import subprocess
-import threading
 from pathlib import Path
 
+import psutil
 import pytest
 
 from p2p.runner import masker, masking
 from p2p.runner.linux import processes
 from p2p.runner.masking import Mask, MaskedStream
 from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 VALUE = "hf_Zq81kT0ps3cr3t"
 ODD = 'it\'s "a" $ecret\\\u00e9 +/'
@@ -69,16 +70,45 @@ def test_json_stays_valid():
 
 
 def test_young_job_is_masked_without_a_process(tmp_path, monkeypatch):
-    started, log, copied = [], tmp_path / "log", threading.Event()
+    started, log = [], tmp_path / "log"
     monkeypatch.setattr(masker, "FIRST_SECONDS", 3600.0)
     monkeypatch.setattr(masker.Masker, "_run_process", started.append)
     (pipe,) = (its_masker := masker.Masker([VALUE])).start([str(log)])
     os.write(pipe, f"a {VALUE}\n".encode())
     wait_until(lambda: log.read_bytes() == b"a ***\n")
-    its_masker.finish(copied.set)
-    wait_until(copied.is_set)
+    its_masker.finish().result(HUNG)
     os.close(pipe)
     assert not started
+
+
+@pytest.mark.parametrize("closes_its_pipe", [True, False])
+def test_very_short_job_is_masked_without_a_thread(tmp_path, monkeypatch, closes_its_pipe):
+    monkeypatch.setattr(masker._young, "add", lambda _: None)
+    (pipe,) = (its_masker := masker.Masker([VALUE])).start([str(log := tmp_path / "log")])
+    with os.fdopen(pipe, "wb", 0) as output:
+        output.write(f"a {VALUE} {VALUE[:9]}".encode())
+        if closes_its_pipe:
+            output.close()
+            its_masker.empty_pipes()
+        assert its_masker.finish() is None
+    assert log.read_bytes() == b"a *** ***"
+    assert log not in [Path(file.path) for file in psutil.Process().open_files()]
+
+
+def test_output_waits_in_its_pipe_while_no_thread_can_be_started(tmp_path, monkeypatch):
+    start_thread, failures = masker.Masker._start_thread, [RuntimeError("can't start new thread"), OSError()]
+
+    def fail_at_first(self, pipes):
+        if failures:
+            raise failures.pop()
+        start_thread(self, pipes)
+
+    monkeypatch.setattr(masker.Masker, "_start_thread", fail_at_first)
+    (pipe,) = (its_masker := masker.Masker([VALUE])).start([str(log := tmp_path / "log")])
+    os.write(pipe, f"a {VALUE}\n".encode())
+    wait_until(lambda: log.read_bytes() == b"a ***\n")
+    its_masker.finish().result(HUNG)
+    os.close(pipe)
 
 
 def test_value_that_is_half_written_when_the_process_is_due_is_masked(tmp_path, monkeypatch):

@@ -25,9 +25,9 @@ from tests.unit.p2p.runner.test_leftovers import IMPATIENT, PATIENT
 # Blocks the thread that spawned the first process until a line is written to a named pipe.
 FIRST_IS_LATE = """
 begin, gates = posix_spawn.PreparedProcess.begin, [{gate!r}]
-def begin_late(process, program):
+def begin_late(*arguments):
     gate = gates.pop() if gates else os.devnull
-    pid = begin(process, program)
+    pid = begin(*arguments)
     with open(gate) as lines:
         lines.readline()
     return pid
@@ -121,16 +121,19 @@ async def test_timeout_ends_the_wait_for_leftovers_of_a_job_that_exits_before_it
     assert (report.reason, report.exit_code) == ("exit", 0)
 
 
-async def test_log_is_capped_if_the_job_exits_before_its_start_is_recorded(node, new_signal):
+@pytest.mark.parametrize("piped_logs", [False, True])
+async def test_log_is_capped_if_the_job_exits_before_its_start_is_recorded(node, new_signal, piped_logs):
     pids, gate = new_signal("pids"), new_signal("gate")
-    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
+    stays_in_pipes = "from p2p.runner import masker\nmasker.UNREAD_SECONDS = 3600.0\n"
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path)) + stays_in_pipes):
         await node.connect()
-        spec = await node.start("job", f"head -c 4000000 /dev/zero; echo $$ > {pids.path}", log_cap_bytes=100_000)
+        script = f"head -c 60000 /dev/zero; echo $$ > {pids.path}"
+        spec = await node.start("job", script, log_cap_bytes=20_000, piped_logs=piped_logs)
         await node.gone(int(await pids.line()))
         gate.path.write_text("go on\n")
         await node.exited("job")
     kept = CapturedStream(f"{spec.directory}/stdout").look()
-    assert kept.size == 4_000_000 and kept.size - kept.start <= 100_000
+    assert kept.size == 60_000 and kept.size - kept.start <= 20_000
 
 
 async def test_leftovers_are_sampled_if_the_job_exits_before_its_start_is_recorded(node, new_signal):
@@ -200,7 +203,7 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
 async def test_exit_is_attributed_to_the_newest_process_with_the_pid(node, monkeypatch):
     """On a busy node, the kernel can reuse a pid within seconds."""
     pids = iter([501, 502, 503])
-    monkeypatch.setattr(posix_spawn.PreparedProcess, "begin", lambda process, program: next(pids))
+    monkeypatch.setattr(posix_spawn.PreparedProcess, "begin", lambda *_: next(pids))
     starts = Starts(prepare=lambda attempt: None, on_outcomes=lambda urgent: None, threads=0)
     usage = resource.getrusage(resource.RUSAGE_SELF)
 
