@@ -118,7 +118,7 @@ class RunnerAttempt:
     others: asyncio.TimerHandle | None = None  # sends SIGTERM to the other processes, if the main one still runs then
     deadline: asyncio.TimerHandle | None = None  # sends SIGKILL
     logs: LogPair | None = None
-    has_unchecked_logs: bool = False  # it exited before it got `logs`
+    has_unchecked_logs: bool = False  # its process exited before `logs` was set
     secrets: Sequence[str] = field(default=(), repr=False)  # the values to mask
     masker: Masker | None = None  # until all output is in the logs
     link: DoorLink | None = None  # if it is confined

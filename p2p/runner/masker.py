@@ -7,9 +7,10 @@ pipes open, and a thread takes over the copying if the masking process dies or c
 Every job of a cluster with a token has a credential to mask. A thread costs as much as running a short job, and the
 masking process ten times as much, so each is started only for a job that has run long enough:
 
-1. For `UNREAD_SECONDS`, the output stays in the pipes. If the job finishes by then, it is copied in one step.
+1. For `UNREAD_SECONDS`, the output stays in the pipes. If the job finishes by then, a shared thread copies it.
 2. For `FIRST_SECONDS`, the job's thread copies it.
-3. The masking process copies the rest. If this process dies before that, the job's pipes close.
+3. The masking process copies the rest. If this process dies before that, the job's pipes close, and what is in them is
+   lost.
 
 The cost grows with the number of lines in the values, so a value with hundreds of lines slows down a job that writes
 megabytes of output.
@@ -26,7 +27,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from itertools import chain
 from queue import SimpleQueue
@@ -52,7 +53,9 @@ class Masker:
         self._copied: Future[None] | None = None  # by that thread
 
     def start(self, logs: Sequence[str]) -> list[int]:
-        """Returns a descriptor for each log, which the caller must close. Blocks. Raises OSError."""
+        """Returns a descriptor for each log, which the caller must close. Blocks. Raises OSError, and RuntimeError at a
+        limit on threads."""
+        _threads.start_once()
         handles: list[int] = []
         try:
             for log in logs:
@@ -64,39 +67,46 @@ class Masker:
             raise
         targets, sources, ends = handles[0::3], handles[1::3], handles[2::3]
         self._unread = list(zip(sources, targets, strict=True))
-        _young.add(self)
+        _threads.hand_over_soon(self)
         return ends
 
     def finish(self) -> Future[None] | None:
-        """Returns None if all output is in the logs, and otherwise a future for that moment."""
-        self.empty_pipes(has_finished=True)
+        """Returns None if there is no output, and otherwise a future that is done once all of it is in the logs. Do not
+        cancel it. This does not wait for the disk."""
+        self.hand_over(has_finished=True)
         control, self._control = self._control, None
         if control is not None:
             with control, suppress(OSError):  # the pipes may have been closed already
                 control.send(masking.DONE * 2)  # one for the process, and one for the thread
         return self._copied
 
-    def empty_pipes(self, *, has_finished: bool = False) -> None:
-        """Copies the output of a program that has finished or closed its pipes. Otherwise starts a thread for that, or
-        raises OSError or RuntimeError and changes nothing."""
+    def hand_over(self, *, has_finished: bool = False) -> None:
+        """Gives the unread pipes to the thread that will copy them, or closes them if nothing is left to copy. If the
+        program needs a thread of its own and cannot get one, this raises and the pipes stay unread."""
         with self._lock:
             if not (pipes := self._unread):
                 return
             poll = select.poll()
             for source, _ in pipes:
                 poll.register(source, select.POLLIN)
-            events = dict(poll.poll(0))
-            if has_finished or all(events.get(source, 0) & select.POLLHUP for source, _ in pipes):
-                if filled := [pipe for pipe in pipes if events.get(pipe[0], 0) & select.POLLIN]:
-                    masking.pump(masking.Mask(self._values), filled, finished=True)
-                _close(chain(*pipes))
-            else:
+            events = [event for _, event in poll.poll(0)]
+            are_closed = len(events) == len(pipes) and all(event & select.POLLHUP for event in events)
+            if not (has_finished or are_closed):
                 self._start_thread(pipes)
+            elif any(event & select.POLLIN for event in events):
+                self._copied = _threads.copier.submit(self._copy_at_once, pipes)
+            else:
+                _close(chain(*pipes))
             self._unread = []
+
+    def _copy_at_once(self, pipes: list[Pipe]) -> None:
+        try:
+            masking.pump(masking.Mask(self._values), pipes, finished=True)
+        finally:
+            _close(chain(*pipes))
 
     def _start_thread(self, pipes: list[Pipe]) -> None:
         copied = Future[None]()
-        copied.set_running_or_notify_cancel()  # so that nothing can cancel it
         control, theirs = socket.socketpair()
         threading.Thread(target=self._copy, args=(pipes, theirs, copied), name="masker", daemon=True).start()
         self._control, self._copied = control, copied
@@ -129,32 +139,38 @@ class Masker:
             process.communicate(json.dumps(self._values).encode())
 
 
-class _YoungMaskers:
-    """One thread that calls `Masker.empty_pipes` once each program has had `UNREAD_SECONDS`, or at most twice that."""
+class _SharedThreads:
+    """The two threads that all programs share. One hands their pipes over, and never waits for the disk. The `copier`
+    writes the logs of those that have finished by then."""
 
     def __init__(self) -> None:
+        self.copier = ThreadPoolExecutor(1, "masker-copy")
         self._queue: SimpleQueue[tuple[float, Masker]] = SimpleQueue()
-        self._lock, self._is_served = threading.Lock(), False
+        self._lock, self._are_started = threading.Lock(), False
 
-    def add(self, masker: Masker) -> None:
+    def start_once(self) -> None:
         with self._lock:
-            if not self._is_served:
-                threading.Thread(target=self._serve, name="young maskers", daemon=True).start()
-                self._is_served = True
+            if not self._are_started:
+                self.copier.submit(lambda: None)  # starts its thread now, while a failure loses no output
+                threading.Thread(target=self._hand_over_all, name="masker-timer", daemon=True).start()
+                self._are_started = True
+
+    def hand_over_soon(self, masker: Masker) -> None:
+        """After `UNREAD_SECONDS`, or at most twice that."""
         self._queue.put((time.monotonic() + UNREAD_SECONDS, masker))
 
-    def _serve(self) -> None:
+    def _hand_over_all(self) -> None:
         while True:
             due, masker = self._queue.get()
             if time.monotonic() < due:
                 time.sleep(UNREAD_SECONDS)  # past `due`, so that the programs after it need no sleep of their own
             try:
-                masker.empty_pipes()
-            except (OSError, RuntimeError):  # at a limit on descriptors or threads
-                self.add(masker)
+                masker.hand_over()
+            except (OSError, RuntimeError, MemoryError):  # at a limit on descriptors, threads or memory
+                self.hand_over_soon(masker)
 
 
-_young = _YoungMaskers()
+_threads = _SharedThreads()
 
 
 def _close(handles: Iterable[int]) -> None:

@@ -52,7 +52,7 @@ async def run(
         return await _run(command, env, cwd, os.fdopen(pipe, "wb"), seconds, memory_mb)
     finally:
         if (copied := masker.finish()) is not None:
-            await asyncio.wrap_future(copied)
+            await asyncio.shield(asyncio.wrap_future(copied))
 
 
 async def run_into(

@@ -7,6 +7,7 @@ import random
 import re
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import psutil
@@ -82,17 +83,25 @@ def test_young_job_is_masked_without_a_process(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("closes_its_pipe", [True, False])
-def test_very_short_job_is_masked_without_a_thread(tmp_path, monkeypatch, closes_its_pipe):
-    monkeypatch.setattr(masker._young, "add", lambda _: None)
+def test_very_short_job_needs_no_thread_and_finishing_it_does_not_wait_for_the_disk(
+    tmp_path, monkeypatch, closes_its_pipe
+):
+    write, disk_answers = masking._write, threading.Event()
+    monkeypatch.setattr(masking, "_write", lambda *arguments: disk_answers.wait(HUNG) and write(*arguments))
+    monkeypatch.setattr(masker._threads, "hand_over_soon", lambda _: None)
+    monkeypatch.delattr(masker.Masker, "_start_thread")
     (pipe,) = (its_masker := masker.Masker([VALUE])).start([str(log := tmp_path / "log")])
     with os.fdopen(pipe, "wb", 0) as output:
         output.write(f"a {VALUE} {VALUE[:9]}".encode())
         if closes_its_pipe:
             output.close()
-            its_masker.empty_pipes()
-        assert its_masker.finish() is None
+            its_masker.hand_over()
+        copied = its_masker.finish()
+        assert not copied.done()
+        disk_answers.set()
+        copied.result(HUNG)
     assert log.read_bytes() == b"a *** ***"
-    assert log not in [Path(file.path) for file in psutil.Process().open_files()]
+    assert str(log) not in [file.path for file in psutil.Process().open_files()]
 
 
 def test_output_waits_in_its_pipe_while_no_thread_can_be_started(tmp_path, monkeypatch):

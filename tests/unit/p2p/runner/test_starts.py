@@ -127,13 +127,13 @@ async def test_log_is_capped_if_the_job_exits_before_its_start_is_recorded(node,
     stays_in_pipes = "from p2p.runner import masker\nmasker.UNREAD_SECONDS = 3600.0\n"
     with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path)) + stays_in_pipes):
         await node.connect()
-        script = f"head -c 60000 /dev/zero; echo $$ > {pids.path}"
-        spec = await node.start("job", script, log_cap_bytes=20_000, piped_logs=piped_logs)
+        script = f"head -c 8192 /dev/zero; echo $$ > {pids.path}"  # the smallest pipe holds that much
+        spec = await node.start("job", script, log_cap_bytes=4096, piped_logs=piped_logs)
         await node.gone(int(await pids.line()))
         gate.path.write_text("go on\n")
         await node.exited("job")
     kept = CapturedStream(f"{spec.directory}/stdout").look()
-    assert kept.size == 60_000 and kept.size - kept.start <= 20_000
+    assert kept.size == 8192 and kept.size - kept.start <= 4096
 
 
 async def test_leftovers_are_sampled_if_the_job_exits_before_its_start_is_recorded(node, new_signal):
