@@ -13,6 +13,7 @@ from tests.support.repository import ROOT
 
 FOLDER = ROOT / "tests/data/releases"
 COMMITS = sorted(path.stem for path in FOLDER.glob("*.json"))
+BEFORE_0_7 = ("0afae84", "2fa1dd11", "47a5e774", "75a3d704", "93d43de6", "c2a8f173", "cbc1c88c")
 # The fields that hold what was stored. Others are derived, or are wording.
 JOB_FIELDS = ("state", "kind", "command", "attempt", "exit_code", "result", "created_at", "finished_at", "worker")
 VERSION_FIELDS = ("version", "root", "size", "kind", "tags")

@@ -71,9 +71,13 @@ class Recording:
         assert record["state"] == "completed", record
         return job
 
+    def finish_incomplete(self, job: str) -> None:
+        """A job with an incomplete result fails. Before 0.7.0, it completed with a warning."""
+        self.node.wait_for(job, "completed", "failed")
+
     def run_plain_jobs(self) -> None:
         first = self.complete(self.submit("""echo hello; echo '{"loss": 0.25}' > "$P2P_JOB_DIR/result.json\""""))
-        self.complete(self.submit('echo "not json" > "$P2P_JOB_DIR/result.json"', depends_on=[first]))
+        self.finish_incomplete(self.submit('echo "not json" > "$P2P_JOB_DIR/result.json"', depends_on=[first]))
         self.complete(self.submit("echo member $P2P_ARRAY_INDEX", array="1-3"))
         self.node.wait_for(self.submit("echo out of luck >&2; exit 3", max_attempts=2), "failed")
         self.post(f"/jobs/{self.submit('true', not_before='2099-01-01T00:00:00Z')}/cancel", {"reason": "not wanted"})
@@ -89,7 +93,7 @@ class Recording:
     def run_jobs_that_publish(self) -> None:
         job = self.complete(self.submit_project("echo games > batch", "--output", "batch", "--publish", "games"))
         self.downloads.append(f"/jobs/{job}/files/batch")
-        self.complete(self.submit_project("echo one > kept", "--output", "kept", "--output", "absent"))
+        self.finish_incomplete(self.submit_project("echo one > kept", "--output", "kept", "--output", "absent"))
 
     def leave_work(self) -> None:
         """Leaves jobs that can only succeed if their checkpoints, folders and inputs are still there."""

@@ -14,7 +14,7 @@ from coordination.queue.state_machine import QueueState
 from coordination.queue.versions import keeping
 from coordination.reads.streaks import StreakReads
 from tests.support.queues import open_queue
-from tests.support.stored_releases import COMMITS, unpack
+from tests.support.stored_releases import BEFORE_0_7, COMMITS, unpack
 from tests.unit.coordination.drive import connection, dump
 
 
@@ -44,7 +44,7 @@ def test_stored_queue_keeps_its_versions_when_it_changes_to_the_present_rules(co
     assert [row[:2] for row in after["version_facts"]] == [row[:2] for row in before["lineage"]]
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", BEFORE_0_7)
 def test_stored_queue_keeps_its_streaks_when_it_changes_to_one_count(commit: str, tmp_path: Path) -> None:
     unpack(commit, tmp_path)
     with closing(QueueState(str(tmp_path / "data/n1/state.db"))) as stored:
