@@ -47,7 +47,8 @@ STARTS, START_ROUNDS = 10, 30  # short turns: the speed of a shared machine chan
 REST_SECONDS = 10
 ARRAY_JOBS = 300
 ARRAY_BASE = "61fb0272"
-RELEASES = ("0afae84", "cbc1c88c", "75a3d704", "5a01ac4f", ARRAY_BASE, "ec71545f", "c2a8f173")  # see the changelog
+# See the changelog.
+RELEASES = ("0afae84", "cbc1c88c", "75a3d704", "5a01ac4f", ARRAY_BASE, "ec71545f", "c2a8f173", "ee66640a")
 ARRAY_GAIN = 6.0
 
 
