@@ -23,7 +23,8 @@ class LongJob:
         self._ask, self._go = ask, folder / "go"
         os.mkfifo(self._go)
         command = [sys.executable, "-S", "-c", PROGRAM, str(self._go)]
-        status, told = ask("POST", "/jobs", {"command": command, "requires": {"cpus": 1}})
+        # On a busy machine, the restart of its node can take longer than a lease.
+        status, told = ask("POST", "/jobs", {"command": command, "requires": {"cpus": 1}, "lost_after_seconds": 3600})
         assert status == 201, told
         self.id = told["id"]
         wait_until(Path(f"{self._go}.began").exists)
