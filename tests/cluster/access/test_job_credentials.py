@@ -93,6 +93,7 @@ def test_credential_is_masked_in_logs_processes_and_results_also_after_a_restart
     )
     job = node.submit(command=["sh", "-c", script], requires={"cpus": 0.1})
     assert "P2P_TOKEN=***" in wait_until(lambda: log_of(node, job)).splitlines()
+    node.wait_for(job, "running")
     processes = str(node.request("GET", f"/jobs/{job}/processes")[1])
     assert "***" in processes and "p2pjob_" not in processes
     node.kill()

@@ -173,6 +173,7 @@ def test_keys_in_variables_and_urls_reach_no_viewer_chat_log_or_backup(cluster, 
         running = cluster("submit", *env, "--input", signed, "--", "sh", "-c", script).id
         wait_until(lambda: log_of(cluster.node, running) == "up\n")
         assert server.saw(SIGNATURE)
+    cluster.node.wait_for(running, "running")  # its log can appear before the queue has recorded its start
 
     paths = ["/jobs", "/work_queue/failures", "/work_queue/reasons", f"/jobs/{running}/processes"]
     paths += [f"/jobs/{job}{page}" for job in (failed, running) for page in ("", "/spec", "/logs?stream=stderr")]
